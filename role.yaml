@@ -130,9 +130,9 @@ Resources:
             Resource: !Sub 'arn:${AWS::Partition}:cloudformation:*:${AWS::AccountId}:stack/*/*'
           - Effect: Allow
             Action:
-              [cloudformation:ListStacks, ec2:DescribeImages, ec2:DescribeInstanceStatus, ec2:DescribeInstances,
-               ec2:DescribeNetworkInterfaces, ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints,
-               ec2:DescribeVpcs, secretsmanager:GetSecretValue]
+              [cloudformation:ListStacks, ec2:DescribeAvailabilityZones, ec2:DescribeImages, ec2:DescribeInstanceStatus,
+               ec2:DescribeInstances, ec2:DescribeNetworkInterfaces, ec2:DescribeSecurityGroups, ec2:DescribeSubnets,
+               ec2:DescribeVpcEndpoints, ec2:DescribeVpcs, secretsmanager:GetSecretValue]
             Resource: '*'
           - Effect: Allow
             Action:

@@ -223,7 +223,7 @@ Resources:
                   Action: s3:PutObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/outages.json
                 - Effect: Allow
-                  Action: ec2:DescribeInstanceStatus
+                  Action: [ec2:DescribeAvailabilityZones, ec2:DescribeInstanceStatus]
                   Resource: '*' # No resource-level permissions exist for this.
                 - Effect: Allow
                   Action: [ec2:RebootInstances, ec2:StartInstances]

@@ -138,6 +138,9 @@ def build_parser() -> argparse.ArgumentParser:
         "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
     )
     replace.add_argument("--all", action="store_true", help="replace all members")
+    replace.add_argument(
+        "--zone", help="move the members to this availability zone, like us-east-1b or use1-az2"
+    )
     upgrade = command("upgrade", "upgrade etcd, through all versions that it requires")
     upgrade.add_argument(
         "versions",

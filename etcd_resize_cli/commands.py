@@ -6,6 +6,7 @@ status.
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import re
 import shlex
@@ -65,6 +66,8 @@ from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from etcd_resize_cli.restart.procedure import restart_members
+from etcd_resize_cli.zones.findings import format_with_command
+from etcd_resize_cli.zones.move import prepare_move
 
 PARAMETER_ASSIGNMENT_PATTERN = re.compile(r"[A-Z]\w+=")
 PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
@@ -145,6 +148,9 @@ def _print_problems_and_advice(
     problems = findings.diagnose_problems(situation)
     for problem in problems:
         print(f"\n{problem}")
+    if warning := situation.layout_warning:
+        fix = findings.choose_next_command([warning], format_global_options(arguments))
+        print(f"\nWarning: {format_with_command(warning, fix)}")
     if failed_attempt := CommandHistory(
         connection.get_config_folder(account, name)
     ).record_problems_and_describe_failed_fix(problems):
@@ -240,16 +246,26 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
 
 
 def replace(account: Account, name: str, arguments: Namespace) -> int:
-    """Replace the named members, or all members, and optionally change parameters in the same update."""
+    """Replace the named members, or all members, and optionally move them or change parameters in the same update."""
     assignments = [word for word in arguments.words if "=" in word]
     member_names = [word for word in arguments.words if "=" not in word]
     if bool(member_names) == arguments.all:
         raise CommandError("name the members to replace, like etcd-2, or type --all")
-    stack = require_updatable(get_cluster_stack(account, name))
-    replacement_parameters = members.build_replacement_parameters(account, stack, member_names)
+    stack, move = get_cluster_stack(account, name), None
+    if arguments.zone is not None:
+        stack, move = prepare_move(account, stack, member_names, assignments, arguments, _create_console())
+    replacement_parameters = members.build_replacement_parameters(
+        account, require_updatable(stack), member_names
+    )
     changer = _build_changer_with_role(account, name, arguments)
     member_list = ", ".join(member_names) or "all members"
     plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
+    if move:
+        replacement_parameters, plan = (
+            {**replacement_parameters, **move.parameters},
+            f"{plan}\n{move.description}",
+        )
+        changer = dataclasses.replace(changer, cleanup_timeout=move.cleanup_timeout)
     changer.update(stack, replacement_parameters, assignments, plan=plan)
     return 0
 

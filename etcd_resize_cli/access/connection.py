@@ -74,14 +74,14 @@ def read_local_certificate_files(account: Account, stack: Stack) -> list[str]:
     )
 
 
+def get_config_root() -> Path:
+    """Return the path ``etcd-resize`` in the user's configuration folder."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "etcd-resize"
+
+
 def get_config_folder(account: Account, name: str) -> Path:
     """Return the path ``etcd-resize/<region>/<name>`` in the user's configuration folder."""
-    return (
-        Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser()
-        / "etcd-resize"
-        / account.region
-        / name
-    )
+    return get_config_root() / account.region / name
 
 
 def create_certificate_folder(account: Account, stack: Stack) -> Path:

@@ -12,6 +12,7 @@ import boto3
 from botocore.config import Config
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
+from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.errors import CommandError
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
@@ -20,6 +21,20 @@ LAMBDA_CLIENT_CONFIG = Config(read_timeout=LAMBDA_READ_TIMEOUT_SECONDS, retries=
 """Retries are disabled, because boto3 must not invoke a function again while it is still running."""
 RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
 """The configuration for all other services. It retries often, because CloudFormation throttles requests."""
+FAILED_ZONE_ATTEMPTS = 3
+"""How often a call is attempted that fails because of the instance's zone. All eight attempts would take a minute."""
+
+
+def _limit_retries_in_failed_zone(
+    attempts: int, response: tuple[Any, Any] | None, **_: object
+) -> bool | None:
+    """Handle botocore's event ``needs-retry``. Return False to end the retries, or None to let botocore decide."""
+    code = response[1].get("Error", {}).get("Code") if response else None
+    return (
+        False
+        if attempts >= FAILED_ZONE_ATTEMPTS and code in {INSUFFICIENT_CAPACITY_CODE, "InternalError"}
+        else None
+    )
 
 
 class Account:
@@ -57,7 +72,13 @@ class Account:
                 "needs-retry", get_throttling_retry_delay
             )  # a throttled function has not run
             return enable_tcp_keepalive(client)
-        return self._session.client(service, region_name=chosen_region, config=RETRYING_CLIENT_CONFIG)
+        client = self._session.client(service, region_name=chosen_region, config=RETRYING_CLIENT_CONFIG)
+        if service == "ec2":
+            for operation in ("StartInstances", "StopInstances", "TerminateInstances"):
+                client.meta.events.register_first(
+                    f"needs-retry.ec2.{operation}", _limit_retries_in_failed_zone
+                )
+        return client
 
     def with_region(self, region: str) -> Account:
         """Return the same account in another region."""

@@ -129,7 +129,7 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
     best: dict[str, tuple[bool, str]] = {}
     for subnet in sorted(usable, key=lambda subnet: (subnet["AvailabilityZoneId"], subnet["SubnetId"])):
         candidate = (
-            _may_route_to_internet(_find_route_table(subnet["SubnetId"], tables)),
+            may_route_to_internet(find_route_table(subnet["SubnetId"], tables)),
             subnet["SubnetId"],
         )
         zone = subnet["AvailabilityZoneId"]
@@ -154,11 +154,11 @@ def find_route_tables_needing_s3_endpoint(
         and not any(tag["Key"] == ROUTE_TABLES_TAG for tag in endpoint.get("Tags", []))
         for table in endpoint.get("RouteTableIds", ())
     }
-    table_ids = [table["RouteTableId"] for subnet in subnets if (table := _find_route_table(subnet, tables))]
+    table_ids = [table["RouteTableId"] for subnet in subnets if (table := find_route_table(subnet, tables))]
     return list(dict.fromkeys(table for table in table_ids if table not in tables_with_endpoint))
 
 
-def _find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Description | None:
+def find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Description | None:
     """Return the subnet's own route table, or else the VPC's main one. Return None if EC2 shows neither."""
     associated = [(association, table) for table in tables for association in table.get("Associations", ())]
     explicit_tables = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
@@ -167,7 +167,7 @@ def _find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Descr
     )
 
 
-def _may_route_to_internet(table: Ec2Description | None) -> bool:
+def may_route_to_internet(table: Ec2Description | None) -> bool:
     """Return True if the route table has a route to an internet gateway, or if its routes are unknown."""
     if table is None or "Routes" not in table:
         return True

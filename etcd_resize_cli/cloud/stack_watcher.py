@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ from rich.console import Console
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step_from_log_line
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
@@ -41,8 +43,12 @@ class StackWatcher:
         """Whether CloudFormation has started the operation. Until then, the stack still shows its previous status."""
         self._wait_reason = ""
 
-    def wait_for_completion(self) -> str:
-        """Print progress until the stack operation has finished, and return the final status of the stack."""
+    def wait_for_completion(self, cleanup_timeout: float = math.inf) -> str:
+        """Print progress until the stack operation has finished, and return the final status of the stack.
+
+        If the cleanup after a successful update takes longer than ``cleanup_timeout`` seconds, return its status.
+        """
+        cleanup_deadline = math.inf
         with self._console.status(self._stack.name) as spinner:
             while True:
                 stack = find_stack(self._account, self._stack.id)
@@ -50,8 +56,10 @@ class StackWatcher:
                 self._stack = stack or self._stack  # A new stack initially has no parameters.
                 self._print_new_progress(is_rolling_back="ROLLBACK" in status)
                 seconds = time.time() - self._start_time
+                if status == UPDATE_CLEANUP_STATUS:
+                    cleanup_deadline = min(cleanup_deadline, seconds + cleanup_timeout)
                 if not stack or (
-                    not stack.is_changing
+                    (not stack.is_changing or seconds > cleanup_deadline)
                     and (self._has_operation_started or seconds > OPERATION_START_TIMEOUT_SECONDS)
                 ):
                     self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")

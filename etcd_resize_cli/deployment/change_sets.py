@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from argparse import Namespace
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -12,6 +13,7 @@ from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import image_parameter, networks
 from etcd_resize_cli.cloud.account import Account
@@ -57,6 +59,8 @@ class StackChanger:
     """The user's parsed command line, from which an error message derives a corrected command."""
     enforce_quota: bool = True
     """Whether to refuse a change that exceeds the vCPU quota. A repair only prints a warning."""
+    cleanup_timeout: float = math.inf
+    """How many seconds to wait for CloudFormation to delete the old resources after a successful update."""
 
     def echo(self, text: str) -> None:
         """Print a progress message for the user."""
@@ -253,13 +257,22 @@ class StackChanger:
             raise CommandError(
                 f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
             ) from error
-        if watcher.wait_for_completion() not in SUCCESS_STATUSES:
-            raise CommandError(explain_last_failure(self.account, pending_stack.id))
+        self._wait_for_success(watcher, pending_stack)
         self._set_termination_protection(pending_stack)
         updated_stack = get_cluster_stack(self.account, pending_stack.id)
         if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
             self.echo(f"Warning: {warnings}")
         return updated_stack
+
+    def _wait_for_success(self, watcher: StackWatcher, stack: Stack) -> None:
+        """Wait until the stack operation has succeeded, and raise CommandError if it fails."""
+        if (status := watcher.wait_for_completion(self.cleanup_timeout)) == UPDATE_CLEANUP_STATUS:
+            self.echo(
+                "The update has succeeded. CloudFormation is still deleting the old instances, and accepts no other"
+                " change until it has finished. etcd-resize status shows what it is waiting for."
+            )
+        elif status not in SUCCESS_STATUSES:
+            raise CommandError(explain_last_failure(self.account, stack.id))
 
     def _set_termination_protection(self, stack: Stack) -> None:
         """Set termination protection if the user asked for it. A change set cannot include this setting."""

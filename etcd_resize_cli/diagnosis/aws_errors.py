@@ -119,8 +119,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("sufficient … capacity in the Availability Zone",),
-        "AWS has no capacity for this instance type in that zone at the moment. Deploy again later, or choose"
-        " another `InstanceType`.",
+        "AWS has no capacity for this instance type in that zone at the moment. Try again later, choose"
+        " another `InstanceType`, or move an existing member with `etcd-resize replace MEMBER --zone ZONE`.",
     ),
     Advice(
         ("TemplateURL must reference a valid S3 object",),

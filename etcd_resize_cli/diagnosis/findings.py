@@ -69,6 +69,12 @@ class MemberInstance:
     """The time since the instance was stopped and started again, or infinity if that never happened."""
     has_provider_tag: bool = True
     """Whether the instance has the tag that permits the Lambda functions to modify it."""
+    zone: str = ""
+    """The name of the availability zone, or empty if EC2 no longer knows the instance."""
+    launched_at: float = 0.0
+    """The time of the last launch or start, in seconds since the epoch."""
+    state_reason: str = ""
+    """EC2's code for the last change of the state, such as ``Server.InsufficientInstanceCapacity``."""
 
     @property
     def label(self) -> str:
@@ -98,6 +104,11 @@ class Situation:
     """The problems caused by stack resources that were deleted outside CloudFormation."""
     outdated_role: Problem | None = None
     """The problem to report if the service role is known to be older than the stack's release."""
+    zone_problems: Sequence[Problem] = ()
+    """The problems caused by an availability zone that has an outage or no capacity."""
+    layout_warning: Problem | None = None
+    """The warning that the loss of one zone would cost the quorum. Its command is never suggested as the next one,
+    because the zone that it names may still be out of order."""
 
     @property
     def is_changing(self) -> bool:
@@ -158,6 +169,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         _diagnose_database_space,
         _diagnose_missing_tags_and_disabled_schedules,
         _diagnose_foreign_members,
+        _diagnose_failed_zones,
         _diagnose_restartable_members,
         _diagnose_stack_status,
     )
@@ -477,6 +489,20 @@ def _diagnose_foreign_members(situation: Situation) -> Iterator[Problem]:
         )
 
 
+def _diagnose_failed_zones(situation: Situation) -> Iterator[Problem]:
+    """Yield the problems of failed zones. They rank above a restart or a replacement, which would fail there.
+
+    A stack that accepts no update must be repaired before a member can move.
+    """
+    for problem in situation.zone_problems:
+        is_blocked = problem.command and situation.status in PROBLEMS_BY_STACK_STATUS
+        yield (
+            replace(problem, command=PROBLEMS_BY_STACK_STATUS[situation.status].command)
+            if is_blocked
+            else problem
+        )
+
+
 def _diagnose_stack_status(situation: Situation) -> Iterator[Problem]:
     if situation.status in PROBLEMS_BY_STACK_STATUS:
         yield PROBLEMS_BY_STACK_STATUS[situation.status]
@@ -662,6 +688,7 @@ DIAGNOSED_KINDS = {
     "stray",
     "partition",
     "downgrade",
+    "capacity",
 }
 """The kinds of problems that the checks above describe in more detail than the health report does."""
 

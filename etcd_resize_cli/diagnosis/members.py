@@ -40,6 +40,7 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.findings import MemberInstance
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.zones import power_failures
 
 EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
@@ -117,7 +118,7 @@ def list_instances(
         **({"tag:Name": [member]} if member else {}),
     }
     by_id = {
-        instance.id: instance for instance in _describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
+        instance.id: instance for instance in describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
     }
     unmatched = {
         managed_member["instance"]: managed_member
@@ -125,7 +126,7 @@ def list_instances(
         if managed_member["instance"] not in by_id
     }
     if unmatched:
-        for instance in _describe_instances(account, {"instance-id": [*unmatched]}):
+        for instance in describe_instances(account, {"instance-id": [*unmatched]}):
             if managed_member := unmatched.pop(instance.id, None):
                 tagged = instance.state == TERMINATED
                 by_id[instance.id] = replace(
@@ -150,7 +151,7 @@ def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") ->
     """
     stack_filter = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
     return [
-        instance.id for instance in _describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
+        instance.id for instance in describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
     ]
 
 
@@ -195,7 +196,8 @@ def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, incl
     ]
 
 
-def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
+def describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
+    """Yield the instances that match these filters of DescribeInstances."""
     for description in find_instances(account.client("ec2"), filters):
         name, address = parse_tags(description).get("Name", ""), description.get("PrivateIpAddress", "")
         yield MemberInstance(
@@ -204,6 +206,9 @@ def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) 
             description["InstanceId"],
             description["State"]["Name"],
             _get_seconds_since_restart(description),
+            zone=description.get("Placement", {}).get("AvailabilityZone", ""),
+            launched_at=description["LaunchTime"].timestamp(),
+            state_reason=description.get("StateReason", {}).get("Code", ""),
         )
 
 
@@ -245,13 +250,16 @@ def stop_and_start_instance(account: Account, instance: str, user_data: bytes | 
         if user_data is not None:
             ec2.modify_instance_attribute(InstanceId=instance, UserData={"Value": user_data})
     finally:
-        _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
+        with power_failures.record(instance, "start"):
+            _retry_on_error_codes(
+                lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState"
+            )
 
 
 def stop_instance(account: Account, instance: str) -> None:
     """Stop an instance and wait until it has stopped. Its stop protection is lifted only temporarily."""
     ec2 = account.client("ec2")
-    with _suspend_stop_protection(ec2, instance):
+    with _suspend_stop_protection(ec2, instance), power_failures.record(instance, "stop"):
         retryable_codes = ("OperationNotPermitted", "UnsupportedOperation")
         _retry_on_error_codes(lambda: ec2.stop_instances(InstanceIds=[instance]), *retryable_codes)
         # EC2 forces a hanging instance to stop after a few minutes.

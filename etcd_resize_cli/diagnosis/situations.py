@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
@@ -17,6 +18,7 @@ from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import resource_inventory
+from etcd_resize_cli.zones import survey
 
 WARM_UP_SECONDS = 10.0
 """How long a member may respond slowly after a start or an election."""
@@ -31,9 +33,9 @@ def observe_stack(
     consist of that status alone. See ``observe_cluster`` for ``brief``.
     """
 
-    def observe() -> Situation:
+    def observe(get_failures: Callable[[], list[StackFailure]] = list) -> Situation:
         return (
-            observe_cluster(account, stack, brief=brief)
+            observe_cluster(account, stack, brief=brief, get_failures=get_failures)
             if stack.has_cluster
             else Situation({}, status=stack.status)
         )
@@ -42,7 +44,7 @@ def observe_stack(
         return observe(), []
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(find_last_failures, account.client("cloudformation"), stack.id)
-        situation, last_failures = observe(), failures_future.result()
+        situation, last_failures = observe(failures_future.result), failures_future.result()
     commands = (look_up_remedy(failure.message).command for failure in last_failures)
     return replace(situation, prerequisite_command=next(filter(None, commands), "")), last_failures
 
@@ -50,11 +52,12 @@ def observe_stack(
 def fetch_json_status_report(account: Account, stack: Stack) -> findings.HealthReport:
     """Fetch the cluster's health report, and return the document that ``etcd-resize status --json`` prints.
 
-    Deleted stack resources are added under ``missing`` and ``problems``. An outdated service role is added under
-    ``warnings``.
+    Deleted stack resources are added under ``missing`` and ``problems``. An outdated service role and the
+    findings about zones are added under ``warnings``, and each member gets its ``zone``.
     """
     with ThreadPoolExecutor() as pool:
         report_future = pool.submit(fetch_health_report, account, stack, test_write=True)
+        placement_future = pool.submit(survey.try_fetch_instances_and_layout, account, stack)
         role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
         resource_problems = resource_inventory.take_inventory(account, stack).list_problems(stack.status)
     health = {} if resource_problems and report_future.exception() else report_future.result()
@@ -63,14 +66,21 @@ def fetch_json_status_report(account: Account, stack: Stack) -> findings.HealthR
         health |= {"state": "degraded"} if summary.is_cluster_healthy(health) else {}
     if outdated := role_future.result():
         health |= {name: [*health.get(name, ()), str(outdated)] for name in ("text", "warnings")}
+    health = survey.add_zones_to_json_report(account, stack, health, *placement_future.result())
     return {**health, "missing": [*map(to_dict, resource_problems)]}
 
 
-def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situation:
+def observe_cluster(
+    account: Account,
+    stack: Stack,
+    *,
+    brief: bool = False,
+    get_failures: Callable[[], list[StackFailure]] = list,
+) -> Situation:
     """Collect the health report, instances, alarms, schedules and deleted resources of a cluster.
 
     With ``brief``, search for deleted resources only if the cluster is unhealthy. The search takes about fifty API
-    calls, which AWS throttles.
+    calls, which AWS throttles. ``get_failures`` returns the failures of the stack's last operation.
     """
     health: findings.HealthReport = {}
     poll_results: list[bool] = []
@@ -85,6 +95,7 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
 
     with ThreadPoolExecutor() as pool:
         instances_future = pool.submit(members.list_instances, account, stack)
+        layout_future = pool.submit(lambda: survey.prefetch_layout(account, stack, instances_future.result()))
         alarms_future = pool.submit(members.list_firing_alarms, account, stack)
         schedules_future = pool.submit(members.list_disabled_schedules, account, stack)
         role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
@@ -106,7 +117,7 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         health = {**health, "state": "degraded"} if summary.is_cluster_healthy(health) else health
         # The function is deleted.
         report_error = None if report_error and report_error.kind == "stack" else report_error
-    return Situation(
+    situation = Situation(
         summary.drop_transient_problems(health) if stack.is_changing else health,
         instances,
         stack.status,
@@ -117,3 +128,4 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         resource_problems=resource_problems,
         outdated_role=role_future.result(),
     )
+    return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())

@@ -92,7 +92,7 @@ def is_cluster_healthy(report: HealthReport) -> bool:
 
 def format_member_table(report: HealthReport, instances: Collection[MemberInstance]) -> list[str]:
     """Return the lines of a table with one row for each member, and for each instance that has no member."""
-    rows = [("member", "", "etcd", "database", "image", "address", "instance")]
+    rows = [("member", "", "etcd", "database", "image", "zone", "address", "instance")]
     by_address = {instance.address or instance.id: instance for instance in instances}
     for member in sorted(report.get("members", []), key=lambda member: member["name"]):
         instance = by_address.pop(get_member_address(member), None)
@@ -101,23 +101,30 @@ def format_member_table(report: HealthReport, instances: Collection[MemberInstan
             (
                 name,
                 *_format_member_cells(member),
+                instance.zone if instance else "",
                 get_member_address(member),
                 _format_instance_cell(instance) if instance else "",
             )
         )
     absent = "NO MEMBER" if report.get("members") else "?"
     rows += [
-        (instance.member, absent, "", "", "", instance.address, _format_instance_cell(instance))
+        (
+            instance.member,
+            absent,
+            "",
+            "",
+            "",
+            instance.zone,
+            instance.address,
+            _format_instance_cell(instance),
+        )
         for instance in by_address.values()
     ]
     return formatting.format_table(rows)
 
 
 def _format_instance_cell(instance: MemberInstance) -> str:
-    """Return the instance ID for the member table, followed by the instance's state unless it is ``running``.
-
-    Omitting the usual state keeps a row within 80 columns.
-    """
+    """Return the instance ID for the member table, followed by the instance's state unless it is ``running``."""
     return instance.id if instance.state == "running" else f"{instance.id} {instance.state}"
 
 

@@ -23,6 +23,7 @@ ProblemKind = Literal[
     "missing", "invalid", "refused", "client", "revocation",
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
     "flapping", "downgrade", "starting", "stopped", "unknown",
+    "zone", "capacity",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""
@@ -152,6 +153,12 @@ class Missing(Refused):
 
 class MalformedRecord(Refused):
     """A stored object, an event or a response does not have the form that any release writes."""
+
+
+class NoCapacity(Refused):
+    """EC2 has no capacity for the instance's type in its availability zone."""
+
+    kind = "capacity"
 
 
 class LockedOut(Refused):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
@@ -72,7 +72,7 @@ VOLATILE_OUTPUT_PATTERN = re.compile(r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ 
 """The parts of the output of ``status`` that differ between two clusters."""
 MEMBERS_TO_KILL = {
     "Dead member": ("etcd-2",),
-    "Availability zone outage": ("etcd-1",),
+    "Availability zone outage": ("etcd-2",),
 }
 """The members whose machines are turned off before the commands of a section run."""
 
@@ -243,13 +243,14 @@ def test_each_runbook_section_with_commands_is_tested() -> None:
 def test_runbook_section_works_and_affects_no_other_cluster(
     section: str, world: SameNameWorld, desk: DocShell, staging: SameNameWorld
 ) -> None:
-    _, second, third = world.playground.subnet_ids
-    substitutions = {"subnet-0bbbbbbbbbbbbbbbb": second, "subnet-0cccccccccccccccc": third}
     staging_before = staging.fingerprint_machines()
     for name in MEMBERS_TO_KILL.get(section, ()):
         world.playground.kill(get_machine(world, name))
     printed = "".join(
-        run_block_with_retries(desk, block, substitutions if section == "Availability zone outage" else {})
+        run_block_with_retries(
+            desk,
+            block,
+        )
         for block in PAGE[section]
     )
     assert EXPECTED_OUTPUT[section] in printed
@@ -305,7 +306,7 @@ def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> No
     assert (world.machines, world.exists) == ([], False)
 
 
-def run_block_with_retries(desk: DocShell, block: list[str], substitutions: Mapping[str, str]) -> str:
+def run_block_with_retries(desk: DocShell, block: list[str]) -> str:
     """Run a block of commands and return its output, retrying while etcd reports an unhealthy cluster.
 
     etcd refuses a membership change until all members have been connected for 5 seconds.
@@ -314,7 +315,7 @@ def run_block_with_retries(desk: DocShell, block: list[str], substitutions: Mapp
 
     def try_block() -> bool:
         try:
-            printed.append(desk.run_commands(block, substitutions))
+            printed.append(desk.run_commands(block))
         except AssertionError as failed:
             if "etcdserver: unhealthy cluster" not in str(failed):
                 raise

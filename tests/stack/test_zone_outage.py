@@ -1,37 +1,129 @@
-"""Test that the command of docs/operations.md moves two of five members out of a failed availability zone."""
+"""Test how a cluster gets through the failure of an availability zone, with the commands of docs/operations.md."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from playground.client.local import Playground
+from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.doc_pages import read_command_blocks
+from playground.machines.machines import is_paused
+from tests.support.doc_pages import read_code_samples, read_command_blocks
 from tests.support.doc_shell import DocShell
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 
-(MOVE_MEMBERS_COMMANDS,) = read_command_blocks("docs/operations.md")["Availability zone outage"]
+MOVE_AWAY_COMMANDS, MOVE_BACK_COMMANDS = read_command_blocks("docs/operations.md")["Availability zone outage"]
+(WARNING_SAMPLE,) = [
+    sample.strip()
+    for sample in read_code_samples("docs/operations.md", "text")
+    if "Warning: the zone" in sample
+]
+
+
+def run_failing_status(shell: DocShell) -> tuple[str, str]:
+    """Run ``status`` on a cluster that is not healthy, and return its output and its next command."""
+    output = shell.run_commands(["! etcd-resize status"])
+    match = re.search(r"(?m)^Next: (.*)", output)
+    return output, match[1] if match else ""
+
+
+def read_zone_letters(shell: DocShell) -> str:
+    """Return the last letter of each member's zone from ``status --json``, which must report a healthy cluster."""
+    members = json.loads(shell.run_commands(["etcd-resize status --json"]))["members"]
+    return "".join(member["zone"][-1] for member in sorted(members, key=lambda member: member["name"]))
+
+
+def wait_until_unreachable(world: World, number: int) -> None:
+    machine = world.get_machine(number)
+    wait_until(lambda: machine.port or is_paused(machine), "the zone has failed")
+
+
+@pytest.mark.ci
+def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world, names = new_world(playground, "story"), {"etcd-2": "story-2"}
+    world.resize(3)
+    shell, before, old = DocShell(world, tmp_path), world.fingerprint_machines(), world.get_machine(2)
+    with world.write_in_background_and_verify():
+        with world.inject_fault("zone-outage", "us-east-1b"):
+            wait_until_unreachable(world, 2)
+            wait_until(lambda: world.read_cluster_view().has_quorum, "the others have a leader")
+            output, command = run_failing_status(shell)
+            assert re.search(r"story-2 +NOT HEALTHY .* us-east-1b ", output), output
+            assert command == "etcd-resize --stack story replace story-2 --zone us-east-1c", output
+
+            assert "The update has succeeded" in shell.run_commands(MOVE_AWAY_COMMANDS, names)
+            output = shell.run_commands(["etcd-resize status"])
+            assert f"waiting for EC2 to terminate {old.instance}" in output
+            assert "spread the members when us-east-1b works again" in output
+            assert "Next:" not in output
+
+        assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
+        output = shell.run_commands(["etcd-resize status"])
+        assert WARNING_SAMPLE in output.replace("--stack story ", "").replace("story-2", "etcd-2")
+
+        shell.deploy(MOVE_BACK_COMMANDS, names)
+        assert "Warning" not in shell.run_commands(["etcd-resize status"])
+    assert read_zone_letters(shell) == "abc"
+    after = world.fingerprint_machines()
+    assert {name for name in before if before[name] != after[name]} == {"story-2"}
+    assert playground.get_stack_parameters("story")["SubnetIds"] == ",".join(playground.subnet_ids)
 
 
 @pytest.mark.long
-def test_only_the_members_of_a_failed_zone_are_moved_while_clients_write(
+def test_only_the_named_members_of_five_are_moved_while_clients_write(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "zones")
     world.resize(5)
-    _, second, third = playground.subnet_ids
-    before = world.fingerprint_machines()
-    for number in (1, 4):
-        world.kill(number)
-    subnets = {"subnet-0bbbbbbbbbbbbbbbb": second, "subnet-0cccccccccccccccc": third}
+    shell, before = DocShell(world, tmp_path), world.fingerprint_machines()
     with world.write_in_background_and_verify():
-        DocShell(world, tmp_path).deploy(MOVE_MEMBERS_COMMANDS, {"etcd-1": "zones-1", **subnets})
-        world.wait_for_healthy_voters(5)
-    addresses = {machine.name: machine.address.split(".")[2] for machine in world.machines}
-    assert addresses == {"zones-1": "2", "zones-2": "2", "zones-3": "3", "zones-4": "2", "zones-5": "2"}
+        with world.inject_fault("zone-outage", "us-east-1a fail"):
+            wait_until_unreachable(world, 4)
+            shell.deploy(["etcd-resize replace zones-1 zones-4 --zone use1-az1"])
+        # EC2 could not terminate the old instances, and CloudFormation has given up.
+        assert "Next: etcd-resize --stack zones repair" in shell.run_commands(["etcd-resize status"])
+        shell.run_commands(["etcd-resize repair --yes"])
+    assert read_zone_letters(shell) == "cbccb"
     after = world.fingerprint_machines()
     assert {name for name in before if before[name] != after[name]} == {"zones-1", "zones-4"}
+    world.delete()
+
+
+@pytest.mark.long
+def test_automatic_replacement_does_not_block_a_move(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "moves")
+    world.resize(3, TimeoutSeconds="600")
+    world.update_stack_with_new_service_role(HealAfterMinutes="10")
+    shell = DocShell(world, tmp_path)
+
+    def terminate_and_wait_for_healing(number: int, status: str) -> None:
+        playground.unprotect_instances(instance := world.get_machine(number).instance)
+        playground.client("ec2").terminate_instances(InstanceIds=[instance])
+        wait_until(
+            lambda: playground.invoke_function("moves", "Watch/ClusterHealth") and world.status == status,
+            "the stack has tried to replace the member",
+        )
+
+    with world.inject_fault("no-capacity", "us-east-1b"):
+        terminate_and_wait_for_healing(2, "UPDATE_ROLLBACK_COMPLETE")
+        output, command = run_failing_status(shell)
+        assert command == "etcd-resize --stack moves replace moves-2 --zone us-east-1c", output
+        assert "etcd-resize replace moves-2 InstanceType=t4g.medium" in output
+        shell.deploy([command])
+
+    with world.inject_fault("never-boot"):
+        old = world.get_machine(3)
+        terminate_and_wait_for_healing(3, "UPDATE_IN_PROGRESS")
+        wait_until(lambda: world.is_machine_replaced(old), "an instance that never answers is launched")
+    assert "is rolled back first" in shell.deploy(["etcd-resize replace moves-3 --zone us-east-1b"])
+    assert read_zone_letters(shell) == "acb"

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from etcd_resize.aws import Forbidden
-from etcd_resize.errors import Refused
+from etcd_resize.errors import NoCapacity, Refused
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import StackDescription
 from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
@@ -35,6 +35,10 @@ class FakeInstances:
     """The time at which AWS will stop an instance, for the instances with such an announcement."""
     power_actions: list[str] = field(default_factory=list)
     """The starts and restarts that the function has requested."""
+    zone: str = "us-east-1b"
+    """The availability zone of all instances."""
+    failed_zones: frozenset[str] = frozenset()
+    has_capacity: bool = True
     broken: str = ""
 
     def raise_if_broken(self) -> None:
@@ -84,11 +88,17 @@ class FakeInstances:
             if instance in self.stopped
             else "running"
         )
-        return Ec2Status(state, self.scheduled_stops.get(instance, ""))
+        return Ec2Status(state, self.scheduled_stops.get(instance, ""), self.zone)
+
+    def list_failed_zones(self) -> frozenset[str]:
+        self.raise_if_broken()
+        return self.failed_zones
 
     def start(self, instance: str) -> None:
         assert self.get_state_and_scheduled_stop(instance).state == "stopped", f"{instance} was started"
         self.power_actions.append(f"start {instance}")
+        if not self.has_capacity:
+            raise NoCapacity(f"cannot start {instance}: InsufficientInstanceCapacity", remedy="")
 
     def reboot(self, instance: str) -> None:
         assert self.get_state_and_scheduled_stop(instance).state == "running", f"{instance} was restarted"

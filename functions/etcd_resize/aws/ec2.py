@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -24,10 +25,16 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import parse_image
-from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
+from etcd_resize.errors import RETRY_LATER_REMEDY, NoCapacity, Refused
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import is_nested_stack
-from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.model.specs import (
+    FAILED_ZONE_STATES,
+    INSUFFICIENT_CAPACITY_CODE,
+    TERMINATED,
+    Ec2Status,
+    ImageDescription,
+)
 from etcd_resize.planning.vpc import (
     CreateEndpoint,
     DeleteEndpoint,
@@ -46,6 +53,8 @@ _RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
 """The scheduled events after which an instance stays down. After all other events, it runs again."""
 _MAX_CONSOLE_LINE_LENGTH = 200
 """The number of characters of the console's last line that fit into an error message."""
+
+logger = logging.getLogger(__name__)
 
 
 class Instances:
@@ -160,15 +169,26 @@ class Instances:
             if event.get("Code") in _RETIREMENT_EVENT_CODES
             and not event.get("Description", "").startswith("[")
         ]
-        state = response[0]["InstanceState"]["Name"]
+        state, zone = response[0]["InstanceState"]["Name"], response[0].get("AvailabilityZone", "")
         dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
         stop_date = min(dates, default="an unspecified date" if events else "")
-        return Ec2Status(TERMINATED if state == "shutting-down" else state, stop_date)
+        return Ec2Status(TERMINATED if state == "shutting-down" else state, stop_date, zone)
+
+    def list_failed_zones(self) -> frozenset[str]:
+        """Return the names of the availability zones that EC2 reports as impaired or unavailable."""
+        with translate_aws_errors("look up the availability zones"):
+            zones = self._ec2.describe_availability_zones()["AvailabilityZones"]
+        return frozenset(zone["ZoneName"] for zone in zones if zone.get("State") in FAILED_ZONE_STATES)
 
     def start(self, instance: str) -> None:
-        """Start a stopped instance."""
-        with translate_aws_errors(f"start {instance}"):
-            self._ec2.start_instances(InstanceIds=[instance])
+        """Start a stopped instance. Raises NoCapacity if its zone has no room for it."""
+        try:
+            with translate_aws_errors(f"start {instance}"):
+                self._ec2.start_instances(InstanceIds=[instance])
+        except Refused as error:
+            if get_error_code(error) == INSUFFICIENT_CAPACITY_CODE:
+                raise NoCapacity(error.problem.text, RETRY_LATER_REMEDY) from error
+            raise
 
     def reboot(self, instance: str) -> None:
         """Reboot a running instance, even if it hangs.
@@ -182,7 +202,8 @@ class Instances:
         """Turn the stop protection and the termination protection of an instance on or off.
 
         A terminated instance is not an error. An unknown instance is an error only when the protection is turned
-        on.
+        on. An instance that hangs in the state ``stopping`` keeps its protection, because the outage of its zone must
+        not roll back the update that replaces it. ``etcd-resize repair`` deletes such an instance later.
         """
         change = "turn on" if protected else "turn off"
         for name in _PROTECTION_ATTRIBUTES:
@@ -195,6 +216,9 @@ class Instances:
                     raise
                 descriptions = [] if _is_instance_not_found(error) else self._describe_instance(instance)
                 if any(map(_is_terminated, descriptions)) or not (descriptions or protected):
+                    return
+                if not protected and any(map(_is_stopping, descriptions)):
+                    logger.warning("the instance is still stopping, so it stays protected: %s", error)
                     return
                 raise
 
@@ -210,6 +234,10 @@ class Instances:
 
 def _is_terminated(description: Mapping[str, Any]) -> bool:
     return description.get("State", {}).get("Name") in {"shutting-down", TERMINATED}
+
+
+def _is_stopping(description: Mapping[str, Any]) -> bool:
+    return bool(description.get("State", {}).get("Name") == "stopping")
 
 
 def _get_stack_id(description: Mapping[str, Any]) -> str:

@@ -11,12 +11,13 @@ from dataclasses import replace
 
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import InvalidRequest, Problem, Refused
+from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused
 from etcd_resize.maintenance.report import AutomationStatus, HealthReport
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
 from etcd_resize.planning.replacement import (
+    FAILED_ZONE_CAUSE,
     REFRESH_PARAMETER,
     HealingState,
     RefreshState,
@@ -24,6 +25,7 @@ from etcd_resize.planning.replacement import (
     build_replacement_parameter,
     compute_current_outages,
     find_self_update_problem,
+    format_healing_token_prefix,
     has_refresh_failed,
     is_in_refresh_window,
     plan_healing,
@@ -83,13 +85,16 @@ def heal_dead_member(
             outages={outage.instance: outage for outage in current.members},
             stack=services.stacks.describe(stack.name),
             snapshot_age_ratio=report.snapshot_age_ratio,
+            failed_zones=_try_list_failed_zones(stack) if current.members else frozenset(),
         )
         plan = plan_healing(healing, replace_after)
         step = plan.steps[0] if plan.steps else None
         if isinstance(step, StartInstance | RebootInstance):
             revived = step.desired.instance
             members = tuple(
-                replace(outage, restart_attempted=outage.restart_attempted or outage.instance == revived)
+                replace(outage, restart_attempted=True, no_capacity_at=0.0)
+                if outage.instance == revived
+                else outage
                 for outage in current.members
             )
             current = replace(current, members=members)
@@ -112,22 +117,58 @@ def heal_dead_member(
             for desired in desired_members
             if (stop_date := healing.instances[desired.instance].scheduled_stop_date)
         )
+        capacity_warnings = tuple(
+            Problem(
+                "capacity",
+                f"EC2 has no capacity to start the instance of {desired.name}",
+                member=desired.name,
+            )
+            for desired in desired_members
+            if healing.lacks_capacity(desired)
+        )
         obstacle = find_self_update_problem(healing.stack)
-        return AutomationStatus(step, (*retirement_warnings, *filter(None, [obstacle])), bool(obstacle))
+        is_blocked = bool(obstacle) or (isinstance(step, Wait) and step.cause == FAILED_ZONE_CAUSE)
+        warnings = (*retirement_warnings, *capacity_warnings, *filter(None, [obstacle]))
+        return AutomationStatus(step, warnings, is_blocked)
 
     return _run_automatic_action_if_safe(report, plan_and_heal, alarm=True)
+
+
+def _try_list_failed_zones(stack: Stack) -> frozenset[str]:
+    """Return the zones that are known to have failed. An error of this lookup must not keep a member from healing."""
+    try:
+        return stack.services.instances.list_failed_zones()
+    except Refused as error:
+        logger.warning("the state of the zones is unknown: %s", error)
+        return frozenset()
+
+
+def _start_instance_and_record_lack_of_capacity(stack: Stack, instance: str, now: float) -> None:
+    """Start an instance. If EC2 has no capacity, record that in the member's outage, and raise NoCapacity."""
+    try:
+        stack.services.instances.start(instance)
+    except NoCapacity:
+        outages = stack.services.state_store.read_member_outages(stack.prefix)
+        members = tuple(
+            replace(outage, no_capacity_at=now) if outage.instance == instance else outage
+            for outage in outages.members
+        )
+        stack.services.state_store.write_member_outages(stack.prefix, replace(outages, members=members))
+        raise
 
 
 def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None:
     """Start or reboot a dead member's instance, or begin the stack update that replaces the member."""
     if isinstance(step, StartInstance):
-        stack.services.instances.start(step.desired.instance)
+        _start_instance_and_record_lack_of_capacity(stack, step.desired.instance, healing.now)
     elif isinstance(step, RebootInstance):
         stack.services.instances.reboot(step.desired.instance)
     elif isinstance(step, ReplaceMember):
         name = step.desired.name
         changed = build_replacement_parameters(stack, healing.stack, int(name.rpartition("-")[2]))
-        stack.services.stacks.update_parameters(stack.name, changed, f"heal-{name}-{healing.now:.0f}")
+        stack.services.stacks.update_parameters(
+            stack.name, changed, f"{format_healing_token_prefix(name)}{healing.now:.0f}"
+        )
 
 
 def build_replacement_parameters(stack: Stack, deployed: StackDescription, *members: int) -> dict[str, str]:

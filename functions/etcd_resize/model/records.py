@@ -469,6 +469,9 @@ class Outage:
     """The start of the outage, in seconds since the epoch."""
     restart_attempted: bool = False
     """Whether the instance has been started or rebooted during this outage. That is attempted only once."""
+    no_capacity_at: float = 0.0
+    """The time at which EC2 had no capacity for the last start, in seconds since the epoch, or 0. Such a start is
+    repeated."""
 
 
 @json_keys(observed_at="seen")

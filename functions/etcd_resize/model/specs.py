@@ -188,6 +188,10 @@ class InstanceStatus:
 
 TERMINATED = "terminated"
 """The EC2 state of an instance that no longer exists."""
+INSUFFICIENT_CAPACITY_CODE = "InsufficientInstanceCapacity"
+"""EC2's error code if a zone has no room for another instance of a type."""
+FAILED_ZONE_STATES = frozenset({"impaired", "unavailable"})
+"""The states with which EC2 announces that an availability zone has failed."""
 
 
 @dataclass(frozen=True)
@@ -198,6 +202,8 @@ class Ec2Status:
     """The name of the EC2 instance state, such as ``running``."""
     scheduled_stop_date: str = ""
     """The date on which AWS will stop the instance, or empty if no stop is scheduled."""
+    zone: str = ""
+    """The name of the instance's availability zone, or empty if EC2 no longer knows the instance."""
 
 
 @dataclass(frozen=True)

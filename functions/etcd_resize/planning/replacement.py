@@ -7,7 +7,8 @@ values from a user's parameter file does not undo an automatic replacement.
 
 To heal a dead member, its instance is first started or rebooted once, because it still has the data. If that does
 not help in time, the stack updates itself to replace the member, with the checks and the rollback of any other
-update. Healing requires a quorum without the dead member.
+update. Healing requires a quorum without the dead member. It never moves a member to another availability zone, and
+it waits while the member's zone is known to have failed, because the update would fail and delay the user's move.
 
 A refresh is an update that replaces all members, and changes nothing but their markers. CloudFormation resolves the
 image's SSM parameter again, even though the stack parameter keeps its value
@@ -150,6 +151,10 @@ takes."""
 MAX_OBSERVATION_GAP_SECONDS = 300.0
 """If the cluster has not been observed for this long, earlier outages are discarded, because the members may have
 recovered in between."""
+CAPACITY_RETRY_SECONDS = 300.0
+"""How long healing waits before it repeats a start for which EC2 had no capacity."""
+FAILED_ZONE_CAUSE = "zone"
+"""The cause of a wait for a zone that has an outage or no capacity."""
 STABLE_STACK_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE")
 """The statuses of a stack whose last operation has succeeded."""
 
@@ -170,6 +175,18 @@ class HealingState:
     snapshot_age_ratio: float | None = None
     """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
     if there is no maximum."""
+    failed_zones: frozenset[str] = frozenset()
+    """The availability zones that EC2 is known to report as impaired or unavailable."""
+
+    def lacks_capacity(self, desired: DesiredMember) -> bool:
+        """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
+        outage = self.outages.get(desired.instance)
+        return bool(outage and outage.no_capacity_at) and self.instances[desired.instance].state == "stopped"
+
+
+def format_healing_token_prefix(member: str) -> str:
+    """Return the prefix of the ``ClientRequestToken`` of a stack update that replaces this dead member."""
+    return f"heal-{member}-"
 
 
 def compute_current_outages(
@@ -291,9 +308,13 @@ def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Ste
     """Return the step that starts or reboots the instance of an unhealthy member.
 
     Return None during the grace period, after one attempt in the same outage, or if the instance is neither stopped
-    nor running.
+    nor running. A start for which EC2 had no capacity does not count as an attempt.
     """
     outage, state = healing.outages[desired.instance], healing.instances[desired.instance].state
+    if healing.lacks_capacity(desired):
+        return (
+            StartInstance(desired) if healing.now - outage.no_capacity_at >= CAPACITY_RETRY_SECONDS else None
+        )
     if outage.restart_attempted or healing.now - outage.started_at < HEALING_GRACE_SECONDS:
         return None
     if state == "stopped":
@@ -306,11 +327,27 @@ def _plan_member_replacement(
 ) -> Step:
     """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
     return (
-        _wait_if_replacement_unsafe(healing.view, desired)
+        _wait_if_zone_failed(healing, desired)
+        or _wait_if_replacement_unsafe(healing.view, desired)
         or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or _wait_if_stack_blocked_or_snapshot_stale(healing, desired)
         or ReplaceMember(desired)
     )
+
+
+def _wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the member's zone has an outage or no capacity, so that a launch would fail there."""
+    zone = healing.instances[desired.instance].zone
+    if zone in healing.failed_zones:
+        cause = f"AWS reports that the zone {zone} has failed"
+    elif healing.lacks_capacity(desired):
+        cause = f"EC2 has no capacity in the zone {zone}"
+    else:
+        return None
+    reason = (
+        f"{cause}, so {desired.name} is not replaced there: move it with etcd-resize replace --zone, or wait"
+    )
+    return Wait(FAILED_ZONE_CAUSE, reason)
 
 
 def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:

@@ -146,7 +146,7 @@ def test_member_table_shows_instances_with_and_without_a_member() -> None:
     heading, first, second = summary.format_member_table(
         build_health_report("degraded", HEALTHY_MEMBER), instances
     )
-    assert heading.split() == ["member", "etcd", "database", "image", "address", "instance"]
+    assert heading.split() == ["member", "etcd", "database", "image", "zone", "address", "instance"]
     assert first.split() == [
         "etcd-1",
         "leader",
@@ -162,12 +162,14 @@ def test_member_table_shows_instances_with_and_without_a_member() -> None:
     assert second.split() == ["etcd-2", "NO", "MEMBER", "10.0.0.6", "i-2", "stopped"]
 
 
-def test_the_table_of_members_fits_into_80_columns() -> None:
-    instance = MemberInstance("etcd-1", "10.0.128.113", "i-0123456789abcdef0", "running")
-    member = HEALTHY_MEMBER | {"endpoint": "https://10.0.128.113:2379"}
-    assert (
-        max(map(len, summary.format_member_table(build_health_report("healthy", member), [instance]))) <= 80
+def test_the_table_of_members_shows_the_zone_and_fits_into_100_columns() -> None:
+    instance = MemberInstance(
+        "etcd-1", "10.0.128.113", "i-0123456789abcdef0", "running", zone="ap-southeast-2a"
     )
+    member = HEALTHY_MEMBER | {"endpoint": "https://10.0.128.113:2379"}
+    lines = summary.format_member_table(build_health_report("healthy", member), [instance])
+    assert "ap-southeast-2a" in lines[1]
+    assert max(map(len, lines)) <= 100
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.aws import Forbidden
 from etcd_resize.errors import Problem
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -351,3 +352,48 @@ def test_dead_learner_is_restarted_but_not_replaced(cluster: HealingCluster) -> 
     assert "is still a learner" in cluster.run_health_checks(60).step_text
     assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(3)}"]
     assert cluster.stacks.updates == []
+
+
+# --- failed availability zones ---
+
+
+def test_without_capacity_the_start_is_repeated_and_nothing_is_launched(cluster: HealingCluster) -> None:
+    cluster.stop_instance(2)
+    cluster.ec2.has_capacity = False
+    healing = cluster.run_health_checks(20)
+    assert cluster.stacks.updates == []
+    assert cluster.ec2.power_actions == [f"start {cluster.find_instance_id(2)}"] * 4
+    assert "no capacity in the zone us-east-1b" in healing.step_text
+    assert [(warning.kind, warning.member) for warning in healing.warnings] == [("capacity", "etcd-2")]
+    assert healing.alarm
+
+
+def test_member_is_replaced_if_it_stays_down_after_capacity_has_returned(cluster: HealingCluster) -> None:
+    cluster.stop_instance(2)
+    cluster.ec2.has_capacity = False
+    cluster.run_health_checks(12)
+    cluster.ec2.has_capacity = True
+    assert cluster.run_health_checks().step_text.startswith("start")
+    assert cluster.run_health_checks().step_text == "replace etcd-2"
+
+
+def test_member_is_not_replaced_until_its_zone_works_again(cluster: HealingCluster) -> None:
+    cluster.hang_member(2)
+    cluster.ec2.failed_zones = frozenset({"us-east-1b"})
+    healing = cluster.run_health_checks(30)
+    assert (cluster.stacks.updates, healing.alarm) == ([], True)
+    assert "the zone us-east-1b has failed" in healing.step_text
+    cluster.ec2.failed_zones = frozenset({"us-east-1c"})
+    cluster.run_health_checks()
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
+
+
+def test_member_is_replaced_if_the_zones_cannot_be_listed(
+    cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny() -> None:
+        raise Forbidden("cannot look up the availability zones", "")
+
+    monkeypatch.setattr(cluster.ec2, "list_failed_zones", deny)
+    cluster.terminate_instance(2)
+    assert cluster.run_health_checks().step_text == "replace etcd-2"

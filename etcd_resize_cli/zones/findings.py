@@ -1,0 +1,312 @@
+"""Diagnose failed availability zones, and layouts that would not survive one. This module does no I/O.
+
+A member that is down proves nothing about its zone. A zone counts as failed only if AWS says so, or if EC2 could not
+start, stop or launch an instance there.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
+from etcd_resize_cli.cloud.stack_failures import StackFailure
+from etcd_resize_cli.diagnosis.findings import (
+    OWN_MEMBER_NAME_PATTERN,
+    STOPPED_STATES,
+    TERMINATED_STATES,
+    HealthReport,
+    MemberInstance,
+    Situation,
+    get_member_address,
+    list_affected_members,
+)
+from etcd_resize_cli.zones.placement import Layout, find_critical_zone, parse_member_number
+
+EVIDENCE_LIFETIME_SECONDS = 3600.0
+"""How long a failed call counts as evidence against a zone. After this time, the call is worth another attempt."""
+MIN_REDUNDANT_SIZE = 3
+"""A smaller cluster survives the loss of no member, whatever its zones are."""
+NO_CAPACITY_PATTERN = re.compile(
+    r"sufficient \S+ capacity in the Availability Zone(?: you requested \((?P<zone>[\w-]+)\))?"
+    rf"|{INSUFFICIENT_CAPACITY_CODE}"
+)
+EC2_SERVER_ERROR_PATTERN = re.compile(r"Service: (?:Amazon)?EC2[,;] Status Code: 5\d\d", re.IGNORECASE)
+NEXT_INSTANCE_SIZE = {
+    "micro": "small",
+    "small": "medium",
+    "medium": "large",
+    "large": "xlarge",
+    "xlarge": "2xlarge",
+}
+
+
+@dataclass(frozen=True)
+class PowerFailure:
+    """A failed attempt to start or stop an instance."""
+
+    action: str
+    code: str
+    """EC2's error code, or ``timeout`` if the instance did not reach its state."""
+    at: float
+    """The time of the failure, in seconds since the epoch."""
+
+
+@dataclass(frozen=True)
+class ZoneFailure:
+    """The evidence that members cannot run in a zone."""
+
+    zone: str
+    """The name of the zone, or empty if it is unknown."""
+    text: str
+    is_lack_of_capacity: bool = False
+    """Whether another instance type may help, too."""
+
+
+@dataclass(frozen=True)
+class ZoneObservations:
+    """The input of the diagnosis of failed zones."""
+
+    situation: Situation
+    layout: Layout | None
+    """The placement of the members, or None if the VPC could not be described."""
+    now: float
+    power_failures: Mapping[str, PowerFailure] = field(default_factory=dict)
+    """The recent failures to start or stop instances, by instance ID."""
+    stack_failures: Sequence[StackFailure] = ()
+    """The failures of the stack's last operation."""
+
+    def get_zone(self, member: str) -> str:
+        """Return the name of a member's zone, or an empty string if it is unknown."""
+        if self.layout:
+            return self.layout.get_subnet(member).zone
+        return next((instance.zone for instance in self.situation.instances if instance.member == member), "")
+
+
+def list_members_that_are_down(situation: Situation) -> list[str]:
+    """Return the names of the stack's members that are unhealthy, stopped, or no longer in the cluster."""
+    healthy = {get_member_address(member) for member in situation.members if member["healthy"]}
+    healthy -= {
+        instance.address
+        for instance in situation.instances
+        if instance.state in STOPPED_STATES | TERMINATED_STATES
+    }
+    names = {
+        managed["name"]
+        for managed in situation.report.get("managed", ())
+        if managed["address"] not in healthy
+    }
+    names |= {*list_affected_members(situation.report, "stray")}
+    size = int(situation.parameters.get("ClusterSize", 0))
+    return sorted(
+        name for name in names if OWN_MEMBER_NAME_PATTERN.search(name) and parse_member_number(name) <= size
+    )
+
+
+def find_zone_failures(observed: ZoneObservations) -> dict[str, ZoneFailure]:
+    """Return the most telling evidence against each failed zone, by the name of the zone."""
+    impaired = observed.layout.network.impaired_zones if observed.layout else {}
+    evidence = (
+        *(
+            ZoneFailure(zone, f"AWS reports that the zone {zone} is {state}")
+            for zone, state in impaired.items()
+        ),
+        *_find_power_failures(observed),
+        *(failure for _, failure in _find_launch_failures(observed)),
+    )
+    return {failure.zone: failure for failure in reversed(evidence) if failure.zone}
+
+
+def _find_power_failures(observed: ZoneObservations) -> Iterator[ZoneFailure]:
+    """Yield the evidence from instances that EC2 could not start or stop, as long as their members are down."""
+    situation = observed.situation
+    down, refused_to_healing = (
+        list_members_that_are_down(situation),
+        list_affected_members(situation.report, "capacity"),
+    )
+    for instance in situation.instances:
+        if instance.member not in down:
+            continue
+        failure, place = (
+            observed.power_failures.get(instance.id),
+            f"{instance.label} in the zone {instance.zone}",
+        )
+        if instance.state == "stopped" and (
+            instance.state_reason == f"Server.{INSUFFICIENT_CAPACITY_CODE}"
+            or instance.member in refused_to_healing
+            or (failure and failure.code == INSUFFICIENT_CAPACITY_CODE)
+        ):
+            yield ZoneFailure(
+                instance.zone, f"EC2 had no capacity to start {place}", is_lack_of_capacity=True
+            )
+        elif failure and (failure.action == "start") == (instance.state == "stopped"):
+            yield ZoneFailure(instance.zone, f"EC2 could not {failure.action} {place} ({failure.code})")
+
+
+def _find_launch_failures(observed: ZoneObservations) -> Iterator[tuple[str, ZoneFailure]]:
+    """Yield the member and the evidence for each instance that EC2 could not launch in the last stack operation.
+
+    An old failure counts only while its member is down.
+    """
+    situation = observed.situation
+    for failure in observed.stack_failures:
+        if failure.resource != "Instance" or not (number := MEMBER_STACK_NAME_PATTERN.search(failure.stack)):
+            continue
+        member = f"{situation.parameters.get('ClusterName') or 'etcd'}-{number[1]}"
+        is_down = member in list_members_that_are_down(situation)
+        if not is_down and observed.now - failure.at.timestamp() > EVIDENCE_LIFETIME_SECONDS:
+            continue
+        if match := NO_CAPACITY_PATTERN.search(failure.message):
+            zone = match["zone"] or observed.get_zone(member)
+            text = f"EC2 had no capacity to launch {member} in the zone {zone}"
+            yield member, ZoneFailure(zone, text, is_lack_of_capacity=True)
+        elif is_down and EC2_SERVER_ERROR_PATTERN.search(failure.message):
+            yield member, ZoneFailure(observed.get_zone(member), f"EC2 could not launch {member}")
+
+
+def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
+    """Return the problems of members that are down in a failed zone, or that EC2 had no capacity to replace."""
+    situation, failures = observed.situation, find_zone_failures(observed)
+    down = list_members_that_are_down(situation)
+    if stranded := [member for member in down if observed.get_zone(member) in failures]:
+        causes = [failures[zone] for zone in dict.fromkeys(map(observed.get_zone, stranded))]
+        text = ". ".join(cause.text for cause in causes)
+        if situation.report.get("has_quorum"):
+            return [_suggest_move(observed, text, stranded, down)]
+        remedy = (
+            "to keep its data, give a stopped instance another type with aws ec2 modify-instance-attribute"
+            " --instance-id ID --instance-type TYPE, before you run etcd-resize repair"
+        )
+        return [Problem("zone", text, remedy if all(cause.is_lack_of_capacity for cause in causes) else "")]
+    members = observed.layout.member_names if observed.layout else ()
+    return [
+        Problem("zone", failure.text, _describe_alternatives(observed, member, failures))
+        for member, failure in _find_launch_failures(observed)
+        if member in members and failure.is_lack_of_capacity
+    ]
+
+
+def _describe_alternatives(observed: ZoneObservations, member: str, failed_zones: Collection[str]) -> str:
+    """Return the remedy for a member that is not stranded, but whose replacement EC2 had no capacity to launch."""
+    zone = observed.layout and observed.layout.choose_refuge_zone(
+        [member], {*failed_zones, observed.get_zone(member)}
+    )
+    move = f", or run etcd-resize replace {member} --zone {zone}" if zone else ""
+    return f"try again later, or add {_suggest_instance_type(observed.situation) or 'another InstanceType'}{move}"
+
+
+def _suggest_move(
+    observed: ZoneObservations, text: str, stranded: Sequence[str], down: Sequence[str]
+) -> Problem:
+    """Return the problem of the ``stranded`` members, with the command that brings them back elsewhere."""
+    failures, names = find_zone_failures(observed), " ".join(down)
+    lacks_capacity = all(failures[observed.get_zone(member)].is_lack_of_capacity for member in stranded)
+    other_type = _suggest_instance_type(observed.situation) if lacks_capacity else ""
+    resize_command = f"etcd-resize replace {names} {other_type}" if other_type else ""
+    move = f"move {', '.join(stranded)} to another zone"
+    if not observed.layout:
+        return Problem("zone", text, f"{move} with etcd-resize replace {names} --zone ZONE")
+    if command := format_move_command(observed.layout, stranded, down, failures):
+        return Problem("zone", text, move + (f", or run {resize_command}" if resize_command else ""), command)
+    remedy = (
+        "choose another instance type" if lacks_capacity else "create one, or wait until the zone works again"
+    )
+    return Problem(
+        "zone", f"{text}. The VPC has no suitable subnet in a working zone", remedy, resize_command
+    )
+
+
+def format_move_command(
+    layout: Layout, stranded: Sequence[str], down: Sequence[str], failed_zones: Collection[str]
+) -> str:
+    """Return the command that moves the ``stranded`` members to a working zone, or an empty string if there is none.
+
+    No member can join while another one is down, so the command replaces all members in ``down``. Those that are not
+    stranded keep their subnets.
+    """
+    if not (zone := layout.choose_refuge_zone(stranded, failed_zones)):
+        return ""
+    choices = {member: layout.list_candidate_subnets(member, zone) for member in stranded}
+    if {*down} == {*stranded} or any(len(subnets) > 1 for subnets in choices.values()):
+        return f"etcd-resize replace {' '.join(down)} --zone {zone}"
+    assignments = layout.format_assignments({member: subnets[0] for member, subnets in choices.items()})
+    return " ".join(("etcd-resize replace", *down, *assignments))
+
+
+def _suggest_instance_type(situation: Situation) -> str:
+    """Return the next larger instance type as ``InstanceType=TYPE``, or an empty string. It fits the same image."""
+    family, _, size = situation.parameters.get("InstanceType", "").strip().partition(".")
+    return f"InstanceType={family}.{NEXT_INSTANCE_SIZE[size]}" if size in NEXT_INSTANCE_SIZE else ""
+
+
+def diagnose_hanging_cleanup(terminating: Iterable[MemberInstance]) -> list[Problem]:
+    """Return a problem if the cleanup of a stack update is waiting for these instances, which are shutting down."""
+    names = ", ".join(
+        f"{instance.id} (formerly {instance.member}, in {instance.zone})" for instance in terminating
+    )
+    text = (
+        f"CloudFormation's cleanup is waiting for EC2 to terminate {names}. The cluster does not need this instance,"
+        " but the stack accepts no other change meanwhile"
+    )
+    remedy = "wait. If the zone has failed, this can last until the zone works again, or until CloudFormation gives up"
+    return [Problem("zone", text, remedy)] if names else []
+
+
+def format_with_command(problem: Problem, command: str) -> str:
+    """Format a problem together with its command, for a place where no line ``Next:`` follows."""
+    return f"{problem}. Run: {command}" if command else str(problem)
+
+
+def get_voter_zones(report: HealthReport, instances: Iterable[MemberInstance]) -> list[str]:
+    """Return the zone of each voting member. An entry is empty if the stack has no instance for that member."""
+    zones = {instance.address: instance.zone for instance in instances}
+    return [
+        zones.get(get_member_address(member), "")
+        for member in report.get("members", ())
+        if not member["learner"]
+    ]
+
+
+def has_critical_zone(zones: Collection[str]) -> bool:
+    """Return whether the voters could tolerate a failure, but one zone has too many of them."""
+    return len(zones) >= MIN_REDUNDANT_SIZE and bool(find_critical_zone(zones))
+
+
+def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem | None:
+    """Return a warning if the loss of one zone would cost the quorum, although the VPC allows a better layout.
+
+    ``layout`` is None if the VPC could not be described. There is no warning while members join or leave, or if the
+    cluster has members whose zones are unknown.
+    """
+    zones = get_voter_zones(situation.report, situation.instances)
+    is_complete = all(zones) and len(zones) == int(situation.parameters.get("ClusterSize", 0))
+    if not (is_complete and has_critical_zone(zones)) or situation.status in {
+        "UPDATE_IN_PROGRESS",
+        "UPDATE_ROLLBACK_IN_PROGRESS",
+    }:
+        return None
+    zone = find_critical_zone(zones)
+    text = (
+        f"the zone {zone} has {zones.count(zone)} of {len(zones)} members, so its loss would cost the quorum"
+    )
+    if layout is None:
+        return Problem("zone", f"{text}. The subnets of the VPC could not be listed to find a better layout")
+    # The newest instance is the one that a move has brought here, so it moves back.
+    launch_times = {instance.member: instance.launched_at for instance in situation.instances}
+    moves = layout.plan_rebalancing(
+        sorted(layout.member_names, key=lambda member: (launch_times.get(member, 0.0), member), reverse=True)
+    )
+    if not moves:
+        return None
+    command = " && ".join(
+        f"etcd-resize replace {' '.join(sorted(member for member in moves if moves[member] == target))} --zone {target}"
+        for target in sorted({*moves.values()})
+    )
+    impaired = sorted({*moves.values()} & {*layout.network.impaired_zones})
+    remedy = (
+        f"spread the members when {' and '.join(impaired)} works again" if impaired else "spread the members"
+    )
+    return Problem("zone", text, remedy, command)

@@ -1,0 +1,69 @@
+"""Remember on this computer that EC2 could not start or stop an instance, so that ``status`` can take it into account.
+
+If the file cannot be read or written, nothing is remembered.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Literal
+
+from botocore.exceptions import ClientError, WaiterError
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.errors import MalformedRecord
+from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
+from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize_cli.access.connection import get_config_root
+from etcd_resize_cli.zones.findings import EVIDENCE_LIFETIME_SECONDS, PowerFailure
+
+FOLDER_NAME = "failed-instances"
+"""The folder in the configuration that has one file for each instance. Instance IDs are unique across regions."""
+TIMEOUT_CODE = "timeout"
+
+
+def classify_error(error: BaseException) -> str:
+    """Return a code for an error that lies with EC2, or an empty string for any other, like a missing permission."""
+    if isinstance(error, WaiterError):
+        last_error = error.last_response.get("Error", {}).get("Code")
+        return "" if last_error else TIMEOUT_CODE
+    if not isinstance(error, ClientError):
+        return ""
+    code, status = get_error_code(error), error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+    is_server_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR and code != "RequestLimitExceeded"
+    return code if is_server_error or code == INSUFFICIENT_CAPACITY_CODE else ""
+
+
+@contextmanager
+def record(instance: str, action: Literal["start", "stop"]) -> Iterator[None]:
+    """Record the failure if EC2 cannot perform the action inside the block. A success deletes an earlier record."""
+    file = _get_file(instance)
+    try:
+        yield
+    except (ClientError, WaiterError) as error:
+        if code := classify_error(error):
+            with suppress(OSError):
+                file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                file.write_text(to_json(PowerFailure(action, code, time.time())), encoding="utf-8")
+        raise
+    with suppress(OSError):
+        if action == "start" or ((failure := read(instance)) and failure.action == action):
+            file.unlink()
+
+
+def read(instance: str) -> PowerFailure | None:
+    """Return the recent failure to start or stop an instance, or None."""
+    file = _get_file(instance)
+    try:
+        failure = from_dict(PowerFailure, parse_json_object(file.read_bytes(), file.name))
+    except (OSError, MalformedRecord):
+        return None
+    return failure if time.time() - failure.at < EVIDENCE_LIFETIME_SECONDS else None
+
+
+def _get_file(instance: str) -> Path:
+    return get_config_root() / FOLDER_NAME / f"{instance}.json"

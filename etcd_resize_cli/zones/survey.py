@@ -1,0 +1,200 @@
+"""Query EC2 for the subnets and the zones that a stack can use, and add the zones' problems to its diagnosis."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import PROVIDER_TAG, paginate
+from etcd_resize.model.specs import FAILED_ZONE_STATES
+from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.networks import Ec2Description
+from etcd_resize_cli.cloud.stack_failures import StackFailure
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment.quota import list_zones_offering_instance_type
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, Situation, get_member_address
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.zones import findings, power_failures
+from etcd_resize_cli.zones.placement import Layout, Network, Subnet
+
+
+def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str] | None = None) -> Layout:
+    """Describe the stack's VPC with concurrent calls, and return the layout of its members.
+
+    ``overrides`` contains stack parameters that are about to change.
+    """
+    parameters, ec2 = {**stack.parameters, **(overrides or {})}, account.client("ec2")
+
+    def list_in_vpc(operation: str, key: str) -> list[Any]:
+        return [*paginate(ec2, operation, key, Filters=[{"Name": "vpc-id", "Values": [parameters["VpcId"]]}])]
+
+    with ThreadPoolExecutor(5) as pool:
+        subnets = pool.submit(list_in_vpc, "describe_subnets", "Subnets")
+        tables = pool.submit(list_in_vpc, "describe_route_tables", "RouteTables")
+        endpoints = pool.submit(list_in_vpc, "describe_vpc_endpoints", "VpcEndpoints")
+        offering = pool.submit(list_zones_offering_instance_type, account, parameters["InstanceType"].strip())
+        zones = pool.submit(lambda: ec2.describe_availability_zones()["AvailabilityZones"])
+    # Local Zones and Wavelength Zones are too far away for members, and have no Lambda.
+    regular = [
+        zone for zone in zones.result() if zone.get("ZoneType", "availability-zone") == "availability-zone"
+    ]
+    network = Network(
+        {
+            subnet["SubnetId"]: parse_subnet(
+                subnet, tables.result(), endpoints.result(), stack.id.split(":")[4]
+            )
+            for subnet in subnets.result()
+        },
+        {zone["ZoneId"]: zone["ZoneName"] for zone in regular},
+        sorted({*offering.result()} & {zone["ZoneName"] for zone in regular}),
+        {zone["ZoneName"]: zone["State"] for zone in regular if zone.get("State") in FAILED_ZONE_STATES},
+    )
+    return Layout(parameters, network)
+
+
+def parse_subnet(
+    subnet: Ec2Description,
+    tables: Sequence[Ec2Description],
+    endpoints: Sequence[Ec2Description],
+    account_id: str,
+) -> Subnet:
+    """Convert EC2's description of a subnet, given the route tables and the endpoints of its VPC."""
+    subnet_id = subnet["SubnetId"]
+    table = networks.find_route_table(subnet_id, tables) or {}
+    is_public = networks.may_route_to_internet(table) if "Routes" in table else None
+    has_default_route = any(
+        route.get("DestinationCidrBlock") == "0.0.0.0/0"
+        and route.get("State") != "blackhole"
+        and not str(route.get("GatewayId", "")).startswith("igw-")
+        for route in table.get("Routes", ())
+    )
+    is_usable = not (subnet.get("Ipv6Native") or subnet.get("OutpostArn"))
+    is_own = (
+        subnet.get("OwnerId", account_id) == account_id
+    )  # Only the owner of a shared VPC can add an endpoint.
+    return Subnet(
+        subnet_id,
+        subnet["AvailabilityZone"],
+        is_public,
+        table.get("RouteTableId", ""),
+        subnet.get("AvailableIpAddressCount", 0) if is_usable else 0,
+        is_own and bool(networks.find_route_tables_needing_s3_endpoint([subnet_id], tables, endpoints)),
+        has_default_route,
+    )
+
+
+def try_describe_layout(account: Account, stack: Stack) -> Layout | None:
+    """Return the layout of the stack's members, or None if EC2 refuses or does not respond."""
+    if {"VpcId", "SubnetIds", "InstanceType", "ClusterSize"} <= stack.parameters.keys():
+        with suppress(BotoCoreError, ClientError):
+            return describe_layout(account, stack)
+    return None
+
+
+def prefetch_layout(account: Account, stack: Stack, instances: Collection[MemberInstance]) -> Layout | None:
+    """Describe the layout if one zone has too many of the instances, and otherwise return None without any call.
+
+    ``status`` calls this function while it waits for the health report, so that its warning costs no time.
+    """
+    is_needed = findings.has_critical_zone([instance.zone for instance in instances])
+    return try_describe_layout(account, stack) if is_needed else None
+
+
+def observe_zones(
+    situation: Situation,
+    layout: Layout | None,
+    stack_failures: Sequence[StackFailure] = (),
+) -> findings.ZoneObservations:
+    """Combine what AWS reports with the failed starts and stops that this computer remembers."""
+    recorded = {
+        instance.id: failure
+        for instance in situation.instances
+        if (failure := power_failures.read(instance.id))
+    }
+    return findings.ZoneObservations(situation, layout, time.time(), recorded, stack_failures)
+
+
+def add_zone_findings(
+    account: Account,
+    stack: Stack,
+    situation: Situation,
+    layout: Layout | None,
+    stack_failures: Sequence[StackFailure] = (),
+) -> Situation:
+    """Return the situation with the problems of failed zones, and with the warning about a fragile layout.
+
+    ``layout`` is the result of ``prefetch_layout``. AWS is called only if something is wrong.
+    """
+    has_failed_launch = any(failure.resource == "Instance" for failure in stack_failures)
+    if not layout and (has_failed_launch or findings.list_members_that_are_down(situation)):
+        layout = try_describe_layout(account, stack)
+    problems = findings.diagnose_failed_zones(observe_zones(situation, layout, stack_failures))
+    if stack.status.endswith("CLEANUP_IN_PROGRESS"):
+        with suppress(BotoCoreError, ClientError):
+            problems += findings.diagnose_hanging_cleanup(
+                _list_terminating_instances(account, stack, situation)
+            )
+    return replace(
+        situation, zone_problems=problems, layout_warning=findings.find_layout_warning(situation, layout)
+    )
+
+
+def try_fetch_instances_and_layout(
+    account: Account, stack: Stack
+) -> tuple[list[MemberInstance], Layout | None]:
+    """Return the stack's instances and the result of ``prefetch_layout``. Both are empty if EC2 refuses."""
+    with suppress(BotoCoreError, ClientError, CommandError):
+        instances = members.list_instances(account, stack)
+        return instances, prefetch_layout(account, stack, instances)
+    return [], None
+
+
+def add_zones_to_json_report(
+    account: Account,
+    stack: Stack,
+    report: HealthReport,
+    instances: Collection[MemberInstance],
+    layout: Layout | None,
+) -> dict[str, Any]:
+    """Return the health report with the zone of each member, and with the findings about zones among its warnings.
+
+    A zone that is unknown is None.
+    """
+    if "members" not in report:
+        return {**report}
+    zones = {instance.address: instance.zone for instance in instances}
+    located = [
+        {**member, "zone": zones.get(get_member_address(member)) or None} for member in report["members"]
+    ]
+    situation = add_zone_findings(
+        account, stack, Situation(report, instances, stack.status, stack.parameters), layout
+    )
+    problems = filter(None, (*situation.zone_problems, situation.layout_warning))
+    texts = [findings.format_with_command(problem, problem.command) for problem in problems]
+    return {
+        **report,
+        "members": located,
+        **{name: [*report.get(name, ()), *texts] for name in ("text", "warnings")},
+    }
+
+
+def _list_terminating_instances(account: Account, stack: Stack, situation: Situation) -> list[MemberInstance]:
+    """Return the stack's instances that are shutting down, and that no member of the cluster runs on."""
+    addresses = {get_member_address(member) for member in situation.members}
+    criteria = {
+        f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
+        "instance-state-name": ["shutting-down"],
+    }
+    return [
+        instance
+        for instance in members.describe_instances(account, criteria)
+        if instance.address not in addresses
+    ]

@@ -1,0 +1,196 @@
+"""Test what ``status`` says about failed zones, and about layouts that would not survive one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.maintenance.report import serialize_report
+from etcd_resize_cli.cloud.stack_failures import StackFailure
+from etcd_resize_cli.diagnosis.findings import (
+    MemberInstance,
+    Situation,
+    choose_next_command,
+    diagnose_problems,
+)
+from etcd_resize_cli.zones import power_failures
+from etcd_resize_cli.zones.findings import (
+    PowerFailure,
+    ZoneObservations,
+    diagnose_failed_zones,
+    find_layout_warning,
+)
+from etcd_resize_cli.zones.placement import Layout, Subnet
+from tests.support.failure_scenarios import MonitoredStack
+from tests.support.zone_layouts import build_layout
+
+NOW = 1_700_000_000.0
+NO_CAPACITY = (
+    "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested (b)."
+)
+
+
+def build_situation(layout: Layout, *down: int, **instance_fields: Any) -> Situation:
+    """Return the situation with a real health report. ``instance_fields`` applies to the members that are down."""
+    world = MonitoredStack(len(layout.member_names))
+    for number in down:
+        world.kill(number)
+    report = serialize_report(world.build_health_report())
+    instances = [
+        replace(
+            MemberInstance(
+                name, managed["address"], f"i-{name[-1]}", "running", zone=layout.get_subnet(name).zone
+            ),
+            **(instance_fields if int(name[-1]) in down else {}),
+        )
+        for managed in report["managed"]
+        for name in [managed["name"]]
+    ]
+    return Situation(report, instances, parameters=layout.parameters)
+
+
+def advise(situation: Situation, layout: Layout | None, **evidence: Any) -> tuple[str, str]:
+    """Return the text of all problems, and the next command."""
+    zone_problems = diagnose_failed_zones(ZoneObservations(situation, layout, NOW, **evidence))
+    problems = diagnose_problems(replace(situation, zone_problems=zone_problems))
+    return "\n".join(map(str, problems)), choose_next_command(problems)
+
+
+def build_launch_failure(message: str = NO_CAPACITY, age: float = 0.0) -> list[StackFailure]:
+    return [StackFailure(datetime.fromtimestamp(NOW - age, UTC), "etcd-Member2-ABCDEF", "Instance", message)]
+
+
+@pytest.mark.parametrize(
+    ("layout", "command"),
+    [
+        (build_layout("a,b,b"), "etcd-resize replace etcd-3 --zone c"),
+        (build_layout("a"), "etcd-resize replace etcd-3 --zone b && etcd-resize replace etcd-2 --zone c"),
+        (build_layout("a,b", 5), "etcd-resize replace etcd-5 --zone c"),
+        (build_layout("a,b", 7), "etcd-resize replace etcd-7 --zone c"),
+        (build_layout("a,b,c", 4, zones="abcd"), "etcd-resize replace etcd-4 --zone d"),
+        (build_layout("a,b,c"), None),
+        (build_layout("a,b,c", 5), None),
+        (build_layout("a", 1), None),
+        (build_layout("a", 2), None),
+        (build_layout("a,b,c", 4), None),
+        (build_layout("a,b", zones="ab"), None),
+        (build_layout("a,b", zones="ab", extra=[Subnet("c", "c", is_public=True)]), None),
+    ],
+)
+def test_a_warning_needs_a_layout_that_survives_every_zone(layout: Layout, command: str | None) -> None:
+    warning = find_layout_warning(build_situation(layout), layout)
+    assert (warning and warning.command) == command
+
+
+def test_the_member_that_moved_last_moves_back() -> None:
+    situation = build_situation(layout := build_layout("a,c,c"))
+    instances = [replace(it, launched_at=float(it.member == "etcd-2")) for it in situation.instances]
+    warning = find_layout_warning(replace(situation, instances=instances), layout)
+    assert warning
+    assert warning.command == "etcd-resize replace etcd-2 --zone b"
+
+
+def test_the_warning_admits_that_the_vpc_is_unknown() -> None:
+    assert "could not be listed" in str(find_layout_warning(build_situation(build_layout("a,b,b")), None))
+
+
+def test_a_dead_member_alone_is_no_evidence_against_its_zone() -> None:
+    layout = build_layout("a,b,c", impaired="c")
+    assert advise(build_situation(layout, 2), layout)[1] == "etcd-resize restart etcd-2"
+
+
+@pytest.mark.parametrize(
+    ("instance", "evidence", "names_other_type"),
+    [
+        ({"state": "stopped", "state_reason": "Server.InsufficientInstanceCapacity"}, {}, True),
+        (
+            {"state": "stopped"},
+            {"power_failures": {"i-2": PowerFailure("start", "InsufficientInstanceCapacity", NOW)}},
+            True,
+        ),
+        (
+            {"state": "stopped"},
+            {"power_failures": {"i-2": PowerFailure("start", "InternalError", NOW)}},
+            False,
+        ),
+        ({"state": "stopping"}, {"power_failures": {"i-2": PowerFailure("stop", "timeout", NOW)}}, False),
+        ({"state": "terminated"}, {"stack_failures": build_launch_failure(age=86400)}, True),
+        (
+            {"state": "terminated"},
+            {"stack_failures": build_launch_failure("(Service: Ec2, Status Code: 500)")},
+            False,
+        ),
+    ],
+)
+def test_after_a_failed_call_the_member_is_moved(
+    instance: dict[str, str], evidence: dict[str, Any], *, names_other_type: bool
+) -> None:
+    layout = build_layout("a,b,c")
+    text, command = advise(build_situation(layout, 2, **instance), layout, **evidence)
+    assert command == "etcd-resize replace etcd-2 --zone a"
+    assert ("etcd-resize replace etcd-2 InstanceType=t4g.medium" in text) == names_other_type
+
+
+def test_a_stop_that_has_completed_after_all_is_no_evidence() -> None:
+    layout, failures = build_layout("a,b,c"), {"i-2": PowerFailure("stop", "timeout", NOW)}
+    situation = build_situation(layout, 2, state="stopped")
+    assert advise(situation, layout, power_failures=failures)[1] == "etcd-resize restart etcd-2"
+
+
+def test_a_member_that_is_down_elsewhere_is_replaced_too_but_does_not_move() -> None:
+    layout = build_layout("a,b,c", 5, impaired="c")
+    assert (
+        advise(build_situation(layout, 2, 3), layout)[1]
+        == "etcd-resize replace etcd-2 etcd-3 SubnetIds=a,b,a"
+    )
+
+
+def test_without_another_zone_another_type_is_next() -> None:
+    layout = build_layout("b", zones="b")
+    situation = build_situation(layout, 2, state="terminated")
+    command = advise(situation, layout, stack_failures=build_launch_failure())[1]
+    assert command == "etcd-resize replace etcd-2 InstanceType=t4g.medium"
+
+
+def test_a_lost_quorum_and_a_failed_rollback_are_repaired_first() -> None:
+    layout = build_layout("a,b,b", impaired="b")
+    text, command = advise(build_situation(layout, 2, 3), layout)
+    assert (command, "the zone b is impaired" in text) == ("etcd-resize repair", True)
+    layout = build_layout("a,b,c", impaired="b")
+    assert advise(replace(build_situation(layout, 2), status="UPDATE_ROLLBACK_FAILED"), layout)[1] == command
+
+
+def test_a_failed_launch_in_a_healthy_cluster_gets_alternatives_for_an_hour() -> None:
+    situation = build_situation(layout := build_layout("a,b,c"))
+    text, command = advise(situation, layout, stack_failures=build_launch_failure())
+    assert (command, "InstanceType=t4g.medium, or run etcd-resize replace etcd-2 --zone a" in text) == (
+        "",
+        True,
+    )
+    assert advise(situation, layout, stack_failures=build_launch_failure(age=4000)) == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("code", "status", "is_recorded"),
+    [
+        ("InsufficientInstanceCapacity", 500, True),
+        ("UnauthorizedOperation", 403, False),
+        ("RequestLimitExceeded", 503, False),
+    ],
+)
+def test_only_errors_of_ec2_itself_are_remembered_until_a_start_succeeds(
+    code: str, status: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, *, is_recorded: bool
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    response: Any = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
+    with pytest.raises(ClientError), power_failures.record("i-1", "start"):
+        raise ClientError(response, "StartInstances")
+    for action, is_kept in (("stop", is_recorded), ("start", False)):
+        with power_failures.record("i-1", action):  # type: ignore[arg-type]
+            pass
+        assert bool(power_failures.read("i-1")) == is_kept
