@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '21'}
+        - {Key: 'etcd-resize:revision', Value: '22'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -152,7 +152,8 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:vpc/*'
           - Effect: Allow
             Action:
-              [ec2:DescribeInstanceAttribute, ec2:GetConsoleOutput, ec2:RebootInstances, ec2:StartInstances]
+              [ec2:DescribeInstanceAttribute, ec2:GetConsoleOutput, ec2:RebootInstances, ec2:StartInstances,
+               ec2:StopInstances]
             Resource: !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:instance/*'
             Condition:
               StringLike: {'aws:ResourceTag/etcd-resize:provider': !Sub 'arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:*-etcd-resize'}

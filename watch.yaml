@@ -203,6 +203,21 @@ Resources:
                 Resource: !Sub arn:${AWS::Partition}:ssm:${AWS::Region}:${AWS::AccountId}:parameter/*
                 Condition:
                   StringEquals: {'aws:ResourceTag/etcd-resize': image}
+        - PolicyName: fencing # To stop the instances of an old cluster that a repair had to leave running.
+          PolicyDocument:
+            Version: '2012-10-17'
+            Statement:
+              - Effect: Allow
+                Action: ec2:DescribeInstanceStatus
+                Resource: '*' # No resource-level permissions exist for this.
+              - Effect: Allow
+                Action: ec2:StopInstances
+                Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/*
+                Condition:
+                  StringEquals:
+                    aws:ResourceTag/etcd-resize:abandoned: 'true' # Only the user's command sets this tag.
+                    aws:ResourceTag/etcd-resize:provider: !Sub
+                      arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${Provider}
         - !If
           - Refreshes
           - PolicyName: refreshing
@@ -223,7 +238,7 @@ Resources:
                   Action: s3:PutObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/outages.json
                 - Effect: Allow
-                  Action: [ec2:DescribeAvailabilityZones, ec2:DescribeInstanceStatus]
+                  Action: ec2:DescribeAvailabilityZones
                   Resource: '*' # No resource-level permissions exist for this.
                 - Effect: Allow
                   Action: [ec2:RebootInstances, ec2:StartInstances]

@@ -59,6 +59,13 @@ EXPIRED_CREDENTIALS_MESSAGE = (
     "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status:"
     " with a service role, the change goes on"
 )
+MESSAGES_BY_ERROR_CODE = {
+    **dict.fromkeys(EXPIRED_CREDENTIALS_CODES, EXPIRED_CREDENTIALS_MESSAGE),
+    "InsufficientInstanceCapacity": (
+        "Insufficient capacity: EC2 cannot start this instance type in its availability zone. Run etcd-resize status"
+    ),
+}
+"""The messages that replace those of AWS, because they say what to do."""
 SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
 CONNECT_FAILED_SCRIPT = """unset ETCDCTL_DISCOVERY_SRV
 export ETCDCTL_ENDPOINTS=unix:///etcd-resize-connect-has-failed
@@ -134,13 +141,7 @@ def build_parser() -> argparse.ArgumentParser:
     resize = command("resize", "change the number of members")
     resize.add_argument("size", type=_parse_cluster_size, metavar="SIZE", help="from 1 to 7")
     replace = command("replace", "replace members, for a newer image or changed parameters")
-    replace.add_argument(
-        "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
-    )
-    replace.add_argument("--all", action="store_true", help="replace all members")
-    replace.add_argument(
-        "--zone", help="move the members to this availability zone, like us-east-1b or use1-az2"
-    )
+    _add_replace_arguments(replace)
     upgrade = command("upgrade", "upgrade etcd, through all versions that it requires")
     upgrade.add_argument(
         "versions",
@@ -211,13 +212,8 @@ def build_parser() -> argparse.ArgumentParser:
             metavar="NAME=VALUE",
             help=f"like {example}; all other parameters stay as they are",
         )
-    for restore_parser in (repair, restore):
-        restore_parser.add_argument(
-            "--leases",
-            choices=LEASE_POLICIES,
-            help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"
-            " minutes, and Patroni's). With keep, Patroni is not paused",
-        )
+    for recovery_parser in (repair, restore):
+        _add_recovery_options(recovery_parser)
     for confirming_parser in (repair, restore, delete):
         confirming_parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     for update_parser in (deploy, resize, replace, upgrade, restore):
@@ -243,6 +239,35 @@ def _add_restart_arguments(restart: argparse.ArgumentParser) -> None:
     restart.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
     restart.add_argument(
         "--user-data", type=Path, metavar="FILE", help="replace the UserData of the instances by this file"
+    )
+
+
+def _add_replace_arguments(replace: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize replace``."""
+    replace.add_argument(
+        "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
+    )
+    replace.add_argument("--all", action="store_true", help="replace all members")
+    replace.add_argument(
+        "--zone", help="move the members to this availability zone, like us-east-1b or use1-az2"
+    )
+
+
+def _add_recovery_options(command: argparse.ArgumentParser) -> None:
+    """Add the options that ``etcd-resize repair`` and ``etcd-resize restore`` share."""
+    command.add_argument(
+        "--leases",
+        choices=LEASE_POLICIES,
+        help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"
+        " minutes, and Patroni's). With keep, Patroni is not paused",
+    )
+    command.add_argument(
+        "--abandon",
+        action="extend",
+        type=lambda text: text.replace(",", " ").split(),
+        default=[],
+        metavar="MEMBERS",
+        help="go on although EC2 cannot stop these members or instances, like etcd-2,etcd-3, and risk two clusters",
     )
 
 
@@ -489,10 +514,9 @@ def _format_error(error: BaseException) -> str:
             text = EXPIRED_CREDENTIALS_MESSAGE
         case EndpointConnectionError():
             text = f"{text}. Check the name of the region, and your connection to the internet"
-        case ClientError() if error.response["Error"].get("Code") in EXPIRED_CREDENTIALS_CODES:
-            text = EXPIRED_CREDENTIALS_MESSAGE
         case ClientError():
-            text = str(error.response["Error"].get("Message") or error)
+            details = error.response["Error"]
+            text = MESSAGES_BY_ERROR_CODE.get(details.get("Code", ""), str(details.get("Message") or error))
         case InvalidRequest():
             text = "\n".join(error.problems)
         case EtcdResizeError():

@@ -357,7 +357,9 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
         require_updatable(stack)
     operations = StackOperations(account, stack, _create_console(), needs_confirmation=not arguments.yes)
     give_up = [name for names in arguments.give_up for name in names.split(",") if name]
-    outcome = RepairWorkflow(operations, leases=arguments.leases or LEASES_AUTO, give_up=give_up).run()
+    outcome = RepairWorkflow(
+        operations, leases=arguments.leases or LEASES_AUTO, give_up=give_up, abandon=arguments.abandon
+    ).run()
     if outcome.situation is None:
         return 1
     if outcome.is_complete and not outcome.has_acted:
@@ -404,7 +406,7 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
             )
         stack = require_updatable(get_cluster_stack(account, name))
         operations = StackOperations(account, stack, _create_console(), needs_confirmation=not arguments.yes)
-        recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO)
+        recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO, abandon=arguments.abandon)
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
             recovery.replace_lost_members(lost_members)

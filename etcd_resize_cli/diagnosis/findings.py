@@ -104,6 +104,8 @@ class Situation:
     """The problems caused by stack resources that were deleted outside CloudFormation."""
     outdated_role: Problem | None = None
     """The problem to report if the service role is known to be older than the stack's release."""
+    failed_zones: Collection[str] = ()
+    """The availability zones that are known to have an outage or no capacity."""
     zone_problems: Sequence[Problem] = ()
     """The problems caused by an availability zone that has an outage or no capacity."""
     layout_warning: Problem | None = None
@@ -161,6 +163,7 @@ def format_member_label(member: Mapping[str, Any]) -> str:
 def diagnose_problems(situation: Situation) -> list[Problem]:
     """Return all problems of the cluster and its stack, the most severe first."""
     severe = (
+        diagnose_unfenced_instances,
         _diagnose_quorum,
         _diagnose_causes,
         _diagnose_deleted_resources,
@@ -489,6 +492,24 @@ def _diagnose_foreign_members(situation: Situation) -> Iterator[Problem]:
         )
 
 
+def find_unfenced_instances(situation: Situation) -> list[MemberInstance]:
+    """Return the instances that a recovery had to leave running, and that have not stopped since."""
+    return [
+        instance
+        for instance in situation.instances
+        if instance.id in situation.report.get("unstopped", ())
+        and instance.state not in {"stopped", TERMINATED}
+    ]
+
+
+def diagnose_unfenced_instances(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem while instances may still run the cluster that a recovery has replaced."""
+    if names := ", ".join(instance.label for instance in find_unfenced_instances(situation)):
+        text = f"EC2 has not stopped {names} since the last recovery, so clients may still reach the old cluster there"
+        remedy = f"the stack tries to stop them every minute, and so does {REPAIR_COMMAND}"
+        yield Problem("unfenced", text, remedy)
+
+
 def _diagnose_failed_zones(situation: Situation) -> Iterator[Problem]:
     """Yield the problems of failed zones. They rank above a restart or a replacement, which would fail there.
 
@@ -523,7 +544,16 @@ def _diagnose_restartable_members(situation: Situation) -> Iterator[Problem]:
     A restart is the last remedy in the ranking that works without a quorum.
     """
     if down := _describe_down_members(situation, lost=False):
-        yield Problem("unhealthy", ". ".join(down.values()), "", f"etcd-resize restart {' '.join(down)}")
+        command = "" if _is_any_in_failed_zone(situation, down) else f"etcd-resize restart {' '.join(down)}"
+        yield Problem("unhealthy", ". ".join(down.values()), "", command)
+
+
+def _is_any_in_failed_zone(situation: Situation, names: Collection[str]) -> bool:
+    """Return whether one of these members is in a zone in which a restart or a replacement is known to fail."""
+    return any(
+        instance.member in names and instance.zone in situation.failed_zones
+        for instance in situation.instances
+    )
 
 
 def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str]:
@@ -581,7 +611,8 @@ def _diagnose_members_to_replace_or_remove(situation: Situation) -> Iterator[Pro
     reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
     if reasons:
         command = " ".join(("etcd-resize replace", *sorted(reasons), *_suggest_more_memory(situation)))
-        yield Problem("stray", ". ".join(reasons.values()), command=command)
+        is_futile = _is_any_in_failed_zone(situation, reasons)
+        yield Problem("stray", ". ".join(reasons.values()), command="" if is_futile else command)
     if unexpected_members := situation.report.get("ghosts"):
         text = f"{', '.join(unexpected_members)} should have left the cluster. The next change of the stack removes it"
         yield Problem("ghost", text, command=_suggest_replace_command_to_reconcile_members(situation))
@@ -644,6 +675,7 @@ def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
 
     A rollback leaves such an instance behind if its member was still voting, and nothing else deletes it. Return an
     empty list while the cluster is unhealthy or changing, because the data on these instances may be needed.
+    Instances in a failed zone are omitted, because EC2 may be unable to terminate them.
     """
     report = situation.report
     if report.get("state") != "healthy" or situation.is_changing:
@@ -657,6 +689,7 @@ def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
         if instance.address not in addresses
         and OWN_MEMBER_NAME_PATTERN.search(instance.member)
         and instance.state not in TERMINATED_STATES
+        and instance.zone not in situation.failed_zones
     ]
 
 

@@ -44,6 +44,8 @@ from etcd_resize_cli.zones import power_failures
 
 EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
+STOP_TIMEOUT_SECONDS = 600.0
+"""How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
 VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time after its launch."""
 
@@ -118,7 +120,7 @@ def list_instances(
         **({"tag:Name": [member]} if member else {}),
     }
     by_id = {
-        instance.id: instance for instance in describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
+        instance.id: instance for instance in _describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
     }
     unmatched = {
         managed_member["instance"]: managed_member
@@ -126,7 +128,7 @@ def list_instances(
         if managed_member["instance"] not in by_id
     }
     if unmatched:
-        for instance in describe_instances(account, {"instance-id": [*unmatched]}):
+        for instance in _describe_instances(account, {"instance-id": [*unmatched]}):
             if managed_member := unmatched.pop(instance.id, None):
                 tagged = instance.state == TERMINATED
                 by_id[instance.id] = replace(
@@ -142,6 +144,15 @@ def list_instances(
     return sorted([*by_id.values(), *terminated], key=lambda instance: (instance.member, instance.address))
 
 
+def list_terminating_instances(account: Account, stack: Stack) -> list[MemberInstance]:
+    """Return the stack's instances that are shutting down. In a zone that has failed, they may still be running."""
+    filters = {
+        f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
+        "instance-state-name": ["shutting-down"],
+    }
+    return [*_describe_instances(account, filters)]
+
+
 def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") -> list[str]:
     """Return the IDs of the instances that CloudFormation created for the stack's members, except terminated ones.
 
@@ -151,7 +162,7 @@ def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") ->
     """
     stack_filter = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
     return [
-        instance.id for instance in describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
+        instance.id for instance in _describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
     ]
 
 
@@ -196,8 +207,7 @@ def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, incl
     ]
 
 
-def describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
-    """Yield the instances that match these filters of DescribeInstances."""
+def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
     for description in find_instances(account.client("ec2"), filters):
         name, address = parse_tags(description).get("Name", ""), description.get("PrivateIpAddress", "")
         yield MemberInstance(
@@ -242,28 +252,41 @@ def stop_and_start_instance(account: Account, instance: str, user_data: bytes | 
     """Stop and start an instance, which keeps its data but may move it to another host.
 
     ``user_data`` replaces the instance's UserData. Even if a step fails, the instance is started again with its
-    previous protection.
+    previous protection. Raise CommandError if it hangs in the state ``stopping``, in which it cannot be started.
     """
-    ec2 = account.client("ec2")
+    is_hanging = False
     try:
         stop_instance(account, instance)
         if user_data is not None:
-            ec2.modify_instance_attribute(InstanceId=instance, UserData={"Value": user_data})
-    finally:
-        with power_failures.record(instance, "start"):
-            _retry_on_error_codes(
-                lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState"
+            account.client("ec2").modify_instance_attribute(
+                InstanceId=instance, UserData={"Value": user_data}
             )
+    except WaiterError as error:
+        if not (is_hanging := power_failures.classify_error(error) == power_failures.TIMEOUT_CODE):
+            raise
+        raise CommandError(
+            f"EC2 has not stopped {instance} in time, so it was not started again. Its availability zone may have"
+            " failed: run etcd-resize status"
+        ) from error
+    finally:
+        if not is_hanging:
+            start_instance(account, instance)
 
 
-def stop_instance(account: Account, instance: str) -> None:
+def start_instance(account: Account, instance: str) -> None:
+    """Start an instance, without waiting until it has booted."""
+    ec2 = account.client("ec2")
+    with power_failures.record(instance, "start"):
+        _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
+
+
+def stop_instance(account: Account, instance: str, timeout_seconds: float = STOP_TIMEOUT_SECONDS) -> None:
     """Stop an instance and wait until it has stopped. Its stop protection is lifted only temporarily."""
     ec2 = account.client("ec2")
     with _suspend_stop_protection(ec2, instance), power_failures.record(instance, "stop"):
         retryable_codes = ("OperationNotPermitted", "UnsupportedOperation")
         _retry_on_error_codes(lambda: ec2.stop_instances(InstanceIds=[instance]), *retryable_codes)
-        # EC2 forces a hanging instance to stop after a few minutes.
-        waiter_config = {"Delay": 5, "MaxAttempts": 120}
+        waiter_config = {"Delay": 5, "MaxAttempts": int(timeout_seconds // 5) + 1}
         ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=waiter_config)
 
 
@@ -280,11 +303,20 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
     ):
         yield
         return
-    ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": False})
+    set_stop_protection(ec2, instance, is_enabled=False)
     try:
         yield
     finally:
-        ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": True})
+        set_stop_protection(ec2, instance, is_enabled=True)
+
+
+def set_stop_protection(ec2: Any, instance: str, *, is_enabled: bool) -> None:
+    """Change an instance's stop protection, unless EC2 refuses because the instance hangs between two states."""
+    try:
+        ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": is_enabled})
+    except ClientError as error:
+        if get_error_code(error) != "IncorrectInstanceState":
+            raise
 
 
 def _retry_on_error_codes(call: Callable[[], object], *codes: str) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags
+from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
@@ -22,6 +22,7 @@ from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
 from etcd_resize_cli.diagnosis import findings, members
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.resource_inventory import Inventory
 from etcd_resize_cli.repair.state_repair import Repair, StoredState
@@ -33,9 +34,11 @@ TERMINATION_TIMEOUT_SECONDS = 600.0
 def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
     """Yield the repairs that a running cluster needs, without performing them.
 
-    The repairs restore instance tags, enable schedules, replace a slow leader, delete orphaned instances, and
-    resend the revocation list. If the cluster has a quorum, they also include those that need etcd's API.
+    The repairs stop the instances of an old cluster, restore instance tags, enable schedules, replace a slow leader,
+    delete orphaned instances, and resend the revocation list. If the cluster has a quorum, they also include those
+    that need etcd's API.
     """
+    yield from fencing.plan_stopping_abandoned_instances(account, situation)
     if untagged := [instance for instance in situation.instances if not instance.has_provider_tag]:
         names = ", ".join(instance.label for instance in untagged)
         tags = format_tags({PROVIDER_TAG: stack.get_output("Provider")})
@@ -153,12 +156,15 @@ def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, con
 
 
 def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
-    """Terminate orphaned instances, and then delete their stacks.
+    """Terminate orphaned instances, and then delete their stacks and network interfaces.
 
     The instances must go first, because a stack cannot delete a network interface that is in use.
     """
     ec2 = account.client("ec2")
     members.disable_instance_protection(ec2, instances)
+    addresses = {
+        instance.get("PrivateIpAddress") for instance in find_instances(ec2, {"instance-id": instances})
+    }
     ec2.terminate_instances(InstanceIds=instances)
 
     def are_all_terminated() -> bool:
@@ -172,6 +178,11 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
             f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
         )
     members.delete_orphaned_member_stacks(account, stack)
+    # After a replacement, the member's stack still exists, but has dropped the interface that it could not delete.
+    filters = [{"Name": f"tag:{PROVIDER_TAG}", "Values": [stack.get_output("Provider")]}]
+    for interface in paginate(ec2, "describe_network_interfaces", "NetworkInterfaces", Filters=filters):
+        if interface.get("PrivateIpAddress") in addresses and interface.get("Status") == "available":
+            ec2.delete_network_interface(NetworkInterfaceId=interface["NetworkInterfaceId"])
 
 
 def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str) -> None:

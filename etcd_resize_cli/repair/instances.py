@@ -1,25 +1,27 @@
 """List, start and stop the instances of a stack's members during a repair or restore.
 
-The functions may not stop an instance, so these calls use the user's permissions. This module decides nothing.
+The functions may not stop a member's instance, so these calls use the user's permissions. This module decides nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 
-from botocore.exceptions import WaiterError
+from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
-from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.state_repair import create_etcd_proxy_client
+from etcd_resize_cli.zones import power_failures, survey
 
 
 class InstanceControl:
@@ -41,26 +43,73 @@ class InstanceControl:
         statuses = create_etcd_proxy_client(self._account, self._stack).get_instance_statuses(by_identity)
         return {by_identity[identity]: status for identity, status in statuses.items()}
 
-    def restart(self, instances: Collection[MemberInstance]) -> None:
-        """Stop and start these instances at the same time. This does not wait until they have booted."""
+    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        """Stop and start these instances at the same time, and return those that EC2 could not stop or start.
+
+        This does not wait until the others have booted.
+        """
+
+        def try_restart(instance: MemberInstance) -> bool:
+            return self._try_stop(instance, failed_zones) and self._try_ec2_action(
+                "start", instance, lambda: members.start_instance(self._account, instance.id)
+            )
+
+        failed_zones = self._list_failed_zones()
         with (
             show_progress(self._console, "restarting the instances"),
             ThreadPoolExecutor(len(instances)) as pool,
         ):
-            list(
-                pool.map(
-                    lambda instance: members.stop_and_start_instance(self._account, instance.id), instances
-                )
-            )
+            return [
+                instance
+                for instance, ok in zip(instances, pool.map(try_restart, instances), strict=True)
+                if not ok
+            ]
 
-    def stop(self, instances: Collection[MemberInstance]) -> None:
-        """Stop these instances, and wait until they have stopped. Raise CommandError if EC2 cannot stop one."""
-        for instance in instances:
-            try:
-                with show_progress(self._console, f"stopping {instance.label}"):
-                    members.stop_instance(self._account, instance.id)
-            except WaiterError as error:
-                raise CommandError(
-                    f"EC2 cannot stop {instance.id}, so its member may still serve clients, and a recovery is not"
-                    " safe. Run this again when AWS has repaired the instance or its availability zone"
-                ) from error
+    def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        """Stop these instances at the same time, wait for them, and return those that EC2 could not stop."""
+        if not instances:
+            return []
+        failed_zones = self._list_failed_zones()
+        with (
+            show_progress(self._console, "stopping the instances"),
+            ThreadPoolExecutor(len(instances)) as pool,
+        ):
+            results = pool.map(lambda instance: self._try_stop(instance, failed_zones), instances)
+            return [instance for instance, ok in zip(instances, results, strict=True) if not ok]
+
+    def wait_for_terminations(self) -> list[MemberInstance]:
+        """Wait for the instances that are shutting down, and return those that EC2 has not terminated in time."""
+        if not (instances := members.list_terminating_instances(self._account, self._stack)):
+            return []
+        failed_zones = self._list_failed_zones()
+        timeout = max(fencing.choose_stop_timeout(instance, failed_zones) for instance in instances)
+        with show_progress(self._console, "waiting for EC2 to terminate instances"):
+            poll_until(lambda: not members.list_terminating_instances(self._account, self._stack), timeout)
+        return members.list_terminating_instances(self._account, self._stack)
+
+    def permit_automatic_stop(self, instances: Collection[MemberInstance]) -> None:
+        """Allow the health function to stop these instances once the recovery has abandoned them."""
+        for warning in fencing.permit_automatic_stop(self._account, instances):
+            self._console.print(warning)
+
+    def _try_stop(self, instance: MemberInstance, failed_zones: Collection[str]) -> bool:
+        """Stop an instance, and return whether it has stopped."""
+        timeout = fencing.choose_stop_timeout(instance, failed_zones)
+        return self._try_ec2_action(
+            "stop", instance, lambda: members.stop_instance(self._account, instance.id, timeout)
+        )
+
+    def _try_ec2_action(self, verb: str, instance: MemberInstance, action: Callable[[], None]) -> bool:
+        """Perform the action, and return False if EC2 is unable to. Any other error, like a denial, is raised."""
+        try:
+            action()
+        except (ClientError, WaiterError) as error:
+            if not (code := power_failures.classify_error(error)):
+                raise
+            self._console.print(f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}.")
+            return False
+        return True
+
+    def _list_failed_zones(self) -> Collection[str]:
+        layout = survey.try_describe_layout(self._account, self._stack)
+        return layout.network.impaired_zones if layout else ()

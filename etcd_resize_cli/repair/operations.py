@@ -35,6 +35,7 @@ from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.resource_inventory import Inventory
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.zones import survey
 
 
 class StackOperations:
@@ -77,6 +78,11 @@ class StackOperations:
         """Collect everything that ``etcd-resize status`` knows about the cluster."""
         with show_progress(self.console, "examining the cluster"):
             return situations.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
+
+    def explain_blocked_replacement(self, lost_members: str) -> str:
+        """Return why a failed zone keeps these members from being replaced in place, or an empty string."""
+        names = [] if lost_members == "all" else lost_members.split(", ")
+        return survey.explain_blocked_replacement(self.account, self.stack, self.observe_cluster(), names)
 
     def take_inventory(self) -> Inventory:
         """Find the stack's deleted and damaged resources."""

@@ -24,6 +24,7 @@ from etcd_resize.model.recovery_preview import (
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, UNREACHABLE
+from etcd_resize.planning.fencing import check_recovery_can_leave_running, list_instances_to_fence
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
@@ -59,10 +60,15 @@ class _SourceFailedError(CommandError):
 
 
 class Recovery:
-    """One run of a repair or restore. ``leases`` and ``give_up`` are the values of the command's options."""
+    """One run of a repair or restore. The keyword arguments are the values of the command's options."""
 
     def __init__(
-        self, operations: StackOperations, *, leases: str = LEASES_AUTO, give_up: Collection[str] = ()
+        self,
+        operations: StackOperations,
+        *,
+        leases: str = LEASES_AUTO,
+        give_up: Collection[str] = (),
+        abandon: Collection[str] = (),
     ) -> None:
         if AUTOMATIC_REPLACEMENT_PARAMETER not in operations.stack.parameters:
             raise CommandError(
@@ -74,6 +80,8 @@ class Recovery:
         self._failed_sources: list[RecoverySource] = []
         self._remaining_client_steps: list[str] = []
         """The lines that say what the user must do for etcd's clients once the recovery has succeeded."""
+        self._abandon = abandon
+        self._unstopped_instances: list[str] = []
 
     # --- Repair ---
 
@@ -134,7 +142,9 @@ class Recovery:
                 "least": best_source.revision,
                 "own_data": "" if lease_summary and lease_summary.changes_data else best_source.member,
             }
-        self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
+        self._accept_unstopped_instances(
+            self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
+        )
         response = self._invoke_recovery_until_finished(**confirmed_terms)
         if "NoData" not in response:
             return str(response["Replace"])
@@ -236,7 +246,7 @@ class Recovery:
         operations.print_and_confirm(lines)
         if preview and preview.silent_serving_members:
             operations.take_last_snapshot()
-        self._stop_instances_that_cannot_take_part()
+        self._accept_unstopped_instances(self._stop_instances_that_cannot_take_part())
         self._remaining_client_steps = [
             *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
         ]
@@ -249,7 +259,15 @@ class Recovery:
 
         Then print what the clients need. If the cluster already works, print that before the update, too, because
         the clients should not wait for it, and it may fail.
+
+        Members in a zone that has failed are left for the user to move.
         """
+        if lost_members and (obstacle := self._operations.explain_blocked_replacement(lost_members)):
+            if lost_members == "all":
+                self._print_remaining_client_steps()
+                raise CommandError(f"the cluster is down until it has new members, but {obstacle}")
+            self._console.print(f"{self._name} works again, but {obstacle}")
+            lost_members = ""
         if lost_members == "all":
             self._console.print(
                 f"{self._name}: all members will be replaced. The cluster is down until the first new one has started."
@@ -289,6 +307,7 @@ class Recovery:
                 "leases": self._leases,
                 "give_up": self._give_up,
                 "failed_sources": self._failed_sources,
+                "unstopped_instances": self._unstopped_instances,
                 **fields,
             }
         )
@@ -334,7 +353,8 @@ class Recovery:
             urlsplit(member["endpoint"]).hostname for member in health["members"] if member["version"]
         }
         if silent := [instance for instance in instances if instance.address not in responding]:
-            self._restart_instances(silent)
+            failed = self._restart_instances(silent)
+            instances = [instance for instance in instances if instance not in failed]
             # A member that was down during a revocation accepts the revoked client until it has the list.
             if findings.list_affected_members(health, "revocation"):
                 operations.resend_revocation_list()
@@ -345,26 +365,29 @@ class Recovery:
             "waiting for a quorum",
         )
 
-    def _restart_instances(self, instances: Collection[MemberInstance]) -> None:
-        """Restart these instances, and wait until they have booted."""
+    def _restart_instances(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""
         control = self._operations.instances
         self._console.print(
             f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
         )
-        control.restart(instances)
+        failed = control.restart(instances)
+        booting = [instance for instance in instances if instance not in failed]
         self._operations.wait_until(
-            lambda: all(status.state != UNREACHABLE for status in control.read_statuses(instances).values()),
+            lambda: all(status.state != UNREACHABLE for status in control.read_statuses(booting).values()),
             BOOT_TIMEOUT_SECONDS,
             "waiting for the instances to boot",
         )
+        return failed
 
     def _stop_instances_that_cannot_take_part(
         self, excluded_members: Collection[str] = (), *, spare_healthy: bool = False
-    ) -> None:
+    ) -> list[MemberInstance]:
         """Stop the instances that cannot be told to stop etcd, because their members may still be running.
 
         The instances of ``excluded_members`` are stopped in any case. With ``spare_healthy``, a healthy member keeps
-        its instance even if its agent is silent, because it belongs to the cluster that continues.
+        its instance even if its agent is silent, because it belongs to the cluster that continues. Return the instances
+        that EC2 could not stop.
         """
         control = self._operations.instances
         healthy_addresses = {
@@ -384,7 +407,33 @@ class Recovery:
                 reason = "does not answer" if status.state == UNREACHABLE else "cannot take part"
                 self._console.print(f"{instance.label} {reason}, so it is stopped.")
                 to_stop.append(instance)
-        control.stop(to_stop)
+        return control.stop(to_stop)
+
+    def _accept_unstopped_instances(self, unstopped: Collection[MemberInstance]) -> None:
+        """Let the recovery go on although these instances may still run, or raise CommandError if that is unsafe.
+
+        Instances that are still shutting down count, too. Those that an earlier recovery has abandoned do not, because
+        they belong to an even older cluster.
+        """
+        operations = self._operations
+        if not (unstopped := [*unstopped, *operations.instances.wait_for_terminations()]):
+            return
+        earlier = list_instances_to_fence(operations.read_state())
+        if names := {instance.id: instance.member for instance in unstopped if instance.id not in earlier}:
+            health, size = operations.fetch_health_report(), int(operations.stack.parameters["ClusterSize"])
+            voters = (
+                0
+                if health.get("recovering")
+                else sum(not member["learner"] for member in health.get("members", ()))
+            )
+            try:
+                self._console.print(
+                    check_recovery_can_leave_running(names, min(voters or size, size), self._abandon)
+                )
+            except Refused as reason:
+                raise CommandError(reason.full_message) from reason
+        operations.instances.permit_automatic_stop(unstopped)
+        self._unstopped_instances = [instance.id for instance in unstopped]
 
 
 def _get_certain_summary(preview: RecoveryPreview | None) -> LeaseSummary | None:

@@ -46,12 +46,18 @@ class RepairOutcome:
 
 
 class RepairWorkflow:
-    """One run of ``etcd-resize repair``. ``leases`` and ``give_up`` are the values of its options."""
+    """One run of ``etcd-resize repair``. The keyword arguments are the values of its options."""
 
     def __init__(
-        self, operations: StackOperations, *, leases: str = LEASES_AUTO, give_up: Collection[str] = ()
+        self,
+        operations: StackOperations,
+        *,
+        leases: str = LEASES_AUTO,
+        give_up: Collection[str] = (),
+        abandon: Collection[str] = (),
     ) -> None:
         self._operations, self._leases, self._give_up = operations, leases, give_up
+        self._abandon = abandon
         self._has_acted = operations.stack.status == ROLLBACK_FAILED_STATUS
 
     def run(self) -> RepairOutcome:
@@ -75,7 +81,7 @@ class RepairWorkflow:
         )
         health = operations.fetch_health_report()
         if is_recovering := summary.needs_recovery(health):
-            recovery = Recovery(operations, leases=self._leases, give_up=self._give_up)
+            recovery = Recovery(operations, leases=self._leases, give_up=self._give_up, abandon=self._abandon)
             recovery.replace_lost_members(
                 recovery.recover_quorum(health)
                 or self._confirm_replacing_members_that_block_update(inventory)

@@ -21,6 +21,7 @@ from etcd_resize_cli.diagnosis.findings import (
     HealthReport,
     MemberInstance,
     Situation,
+    find_orphaned_instances,
     get_member_address,
     list_affected_members,
 )
@@ -240,6 +241,17 @@ def _suggest_instance_type(situation: Situation) -> str:
     """Return the next larger instance type as ``InstanceType=TYPE``, or an empty string. It fits the same image."""
     family, _, size = situation.parameters.get("InstanceType", "").strip().partition(".")
     return f"InstanceType={family}.{NEXT_INSTANCE_SIZE[size]}" if size in NEXT_INSTANCE_SIZE else ""
+
+
+def diagnose_stranded_orphans(situation: Situation, failed_zones: Collection[str]) -> list[Problem]:
+    """Return a problem if instances without a member cannot be deleted yet, because their zone has failed."""
+    names = ", ".join(
+        instance.label for instance in find_orphaned_instances(situation) if instance.zone in failed_zones
+    )
+    text = f"these instances have no member any more, and are left in a zone that has failed: {names}"
+    return (
+        [Problem("zone", text, "when the zone works again, etcd-resize repair deletes them")] if names else []
+    )
 
 
 def diagnose_hanging_cleanup(terminating: Iterable[MemberInstance]) -> list[Problem]:

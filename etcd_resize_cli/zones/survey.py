@@ -11,7 +11,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import PROVIDER_TAG, paginate
+from etcd_resize.aws import paginate
 from etcd_resize.model.specs import FAILED_ZONE_STATES
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
@@ -20,7 +20,14 @@ from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.quota import list_zones_offering_instance_type
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, Situation, get_member_address
+from etcd_resize_cli.diagnosis.findings import (
+    HealthReport,
+    MemberInstance,
+    Situation,
+    diagnose_unfenced_instances,
+    find_orphaned_instances,
+    get_member_address,
+)
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones import findings, power_failures
 from etcd_resize_cli.zones.placement import Layout, Network, Subnet
@@ -133,17 +140,26 @@ def add_zone_findings(
 
     ``layout`` is the result of ``prefetch_layout``. AWS is called only if something is wrong.
     """
-    has_failed_launch = any(failure.resource == "Instance" for failure in stack_failures)
-    if not layout and (has_failed_launch or findings.list_members_that_are_down(situation)):
+    if not layout and (
+        any(failure.resource == "Instance" for failure in stack_failures)
+        or findings.list_members_that_are_down(situation)
+        or find_orphaned_instances(situation)
+    ):
         layout = try_describe_layout(account, stack)
-    problems = findings.diagnose_failed_zones(observe_zones(situation, layout, stack_failures))
+    observed = observe_zones(situation, layout, stack_failures)
+    failed_zones = frozenset(findings.find_zone_failures(observed))
+    problems = findings.diagnose_failed_zones(observed)
+    problems += findings.diagnose_stranded_orphans(situation, failed_zones)
     if stack.status.endswith("CLEANUP_IN_PROGRESS"):
         with suppress(BotoCoreError, ClientError):
             problems += findings.diagnose_hanging_cleanup(
                 _list_terminating_instances(account, stack, situation)
             )
     return replace(
-        situation, zone_problems=problems, layout_warning=findings.find_layout_warning(situation, layout)
+        situation,
+        failed_zones=failed_zones,
+        zone_problems=problems,
+        layout_warning=findings.find_layout_warning(situation, layout),
     )
 
 
@@ -177,7 +193,9 @@ def add_zones_to_json_report(
     situation = add_zone_findings(
         account, stack, Situation(report, instances, stack.status, stack.parameters), layout
     )
-    problems = filter(None, (*situation.zone_problems, situation.layout_warning))
+    problems = filter(
+        None, (*diagnose_unfenced_instances(situation), *situation.zone_problems, situation.layout_warning)
+    )
     texts = [findings.format_with_command(problem, problem.command) for problem in problems]
     return {
         **report,
@@ -189,12 +207,30 @@ def add_zones_to_json_report(
 def _list_terminating_instances(account: Account, stack: Stack, situation: Situation) -> list[MemberInstance]:
     """Return the stack's instances that are shutting down, and that no member of the cluster runs on."""
     addresses = {get_member_address(member) for member in situation.members}
-    criteria = {
-        f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
-        "instance-state-name": ["shutting-down"],
-    }
     return [
         instance
-        for instance in members.describe_instances(account, criteria)
+        for instance in members.list_terminating_instances(account, stack)
         if instance.address not in addresses
     ]
+
+
+def explain_blocked_replacement(
+    account: Account, stack: Stack, situation: Situation, lost: Sequence[str]
+) -> str:
+    """Return why a failed zone keeps the ``lost`` members from being replaced in place, or an empty string.
+
+    An empty ``lost`` means all members.
+    """
+    if not (situation.failed_zones and (layout := try_describe_layout(account, stack))):
+        return ""
+    names = lost or layout.member_names
+    if not (stranded := [name for name in names if layout.get_subnet(name).zone in situation.failed_zones]):
+        return ""
+    zones = " and ".join(sorted({layout.get_subnet(name).zone for name in stranded}))
+    command = findings.format_move_command(layout, stranded, names, situation.failed_zones)
+    remedy = (
+        f"Run {command}"
+        if command
+        else f"Run etcd-resize replace {' '.join(names)} later, or with another InstanceType"
+    )
+    return f"{', '.join(stranded)} cannot be replaced in {zones} now. {remedy}"

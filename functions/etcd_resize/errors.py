@@ -23,7 +23,7 @@ ProblemKind = Literal[
     "missing", "invalid", "refused", "client", "revocation",
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
     "flapping", "downgrade", "starting", "stopped", "unknown",
-    "zone", "capacity",
+    "zone", "capacity", "unfenced",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""

@@ -58,6 +58,12 @@ The tag may be missing while a resource is being created. A security group rule 
 security group of the user.
 """
 
+KEYS_OMITTED_FROM_BOUNDARY = {"aws:ResourceTag/etcd-resize:abandoned"}
+"""The condition keys that only the roles' own policies test, because the boundary has no room for another statement.
+
+The boundary still limits these actions to the instances of members.
+"""
+
 PARENT_NAME_FORMATS = {
     "AWS::Lambda::EventInvokeConfig": "{FunctionName}:{Qualifier}",
     "AWS::Lambda::Permission": "{FunctionName}",
@@ -163,7 +169,11 @@ def build_permissions_boundary_statements(scopes: Iterable[Scope]) -> list[State
         for resource in scope.resources.values():
             for statement in _find_function_role_grants(resource, scope):
                 conditions = {
-                    operator: {key: _build_wildcard_patterns(scope, value) for key, value in tests.items()}
+                    operator: {
+                        key: _build_wildcard_patterns(scope, value)
+                        for key, value in tests.items()
+                        if key not in KEYS_OMITTED_FROM_BOUNDARY
+                    }
                     for operator, tests in statement.get("Condition", {}).items()
                 }
                 builder.allow(

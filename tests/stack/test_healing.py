@@ -29,6 +29,8 @@ ACTIONS_USED_BY_LAMBDA = {
     *("ec2:CreateNetworkInterface", "ec2:DeleteNetworkInterface", "ec2:DescribeNetworkInterfaces"),
 }
 """Permissions of the role that Lambda itself uses."""
+ACTIONS_USED_AFTER_REPAIR = {"ec2:StopInstances"}
+"""Permissions that only test_zone_outage.py uses."""
 
 
 def fetch_health_report(world: World) -> dict[str, Any]:
@@ -130,7 +132,7 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
     used = {grant.action for call in requests for grant in health.find_allowing_grants(call)}
     assert {
         grant.action for grant in health.allowed
-    } - used - ACTIONS_USED_BY_LAMBDA == ACTIONS_USED_BY_CLOUDFORMATION
+    } - used - ACTIONS_USED_BY_LAMBDA - ACTIONS_USED_AFTER_REPAIR == ACTIONS_USED_BY_CLOUDFORMATION
     assert_compromised_function_is_denied(health, first.instance)
 
 

@@ -32,6 +32,7 @@ UNUSED_PERMISSIONS = {
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
+    ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
     ("ec2:DescribeInstanceStatus", ""): "only when the members of a stack that is deleted do not answer",
     (

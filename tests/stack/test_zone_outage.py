@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines.machines import is_paused
+from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_code_samples, read_command_blocks
 from tests.support.doc_shell import DocShell
+from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 
@@ -44,12 +47,23 @@ def wait_until_unreachable(world: World, number: int) -> None:
     wait_until(lambda: machine.port or is_paused(machine), "the zone has failed")
 
 
+@pytest.fixture(scope="module")
+def world(playground: Playground) -> Iterator[World]:
+    """Create a cluster with one member in each zone. Only the last test that uses it changes that layout."""
+    created = World(playground, "story")
+    try:
+        created.resize(3)
+        put_key(created, b"kept")
+        yield created
+    finally:
+        created.tear_down()
+
+
 @pytest.mark.ci
 def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+    playground: Playground, world: World, tmp_path: Path
 ) -> None:
-    world, names = new_world(playground, "story"), {"etcd-2": "story-2"}
-    world.resize(3)
+    names = {"etcd-2": "story-2"}
     shell, before, old = DocShell(world, tmp_path), world.fingerprint_machines(), world.get_machine(2)
     with world.write_in_background_and_verify():
         with world.inject_fault("zone-outage", "us-east-1b"):
@@ -57,7 +71,7 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
             wait_until(lambda: world.read_cluster_view().has_quorum, "the others have a leader")
             output, command = run_failing_status(shell)
             assert re.search(r"story-2 +NOT HEALTHY .* us-east-1b ", output), output
-            assert command == "etcd-resize --stack story replace story-2 --zone us-east-1c", output
+            assert command == "etcd-resize --stack story replace story-2 --zone us-east-1a", output
 
             assert "The update has succeeded" in shell.run_commands(MOVE_AWAY_COMMANDS, names)
             output = shell.run_commands(["etcd-resize status"])
@@ -75,6 +89,60 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     after = world.fingerprint_machines()
     assert {name for name in before if before[name] != after[name]} == {"story-2"}
     assert playground.get_stack_parameters("story")["SubnetIds"] == ",".join(playground.subnet_ids)
+
+
+@pytest.mark.ci
+def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later(
+    playground: Playground, world: World, tmp_path: Path
+) -> None:
+    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    old_instances = [world.get_machine(number).instance for number in (2, 3)]
+    with world.inject_fault("zone-outage", "us-east-1b fail\nus-east-1c fail"):
+        wait_until_unreachable(world, 3)
+        refusal = shell.run_commands(["! etcd-resize repair --yes --abandon story-2"])
+        assert re.search("two clusters.*--abandon story-2,story-3", refusal), refusal
+        output = shell.run_commands(["! etcd-resize repair --yes --abandon story-2,story-3"])
+        assert "clients may still reach the old cluster" in output, output
+        assert "Next: etcd-resize --stack story replace story-2 story-3 --zone us-east-1a" in output
+        put_key(world, b"keen")
+        begin = time.time()
+
+    def are_old_instances_stopped() -> bool:
+        playground.invoke_function("story", "Watch/ClusterHealth")
+        reservations = ec2.describe_instances(InstanceIds=old_instances)["Reservations"]
+        return {it["State"]["Name"] for entry in reservations for it in entry["Instances"]} == {"stopped"}
+
+    wait_until(are_old_instances_stopped, "the health function has stopped the old cluster")
+    role = Role.from_stack(playground, "story", "Health")
+    stops = [call for call in read_aws_calls(playground, begin) if call.action == "ec2:StopInstances"]
+    assert stops
+    assert all(map(role.find_allowing_grants, stops))
+    wait_until(lambda: len(world.endpoints) == 1, "the old machines are off")
+    output, command = run_failing_status(shell)
+    assert "old cluster" not in output
+    shell.deploy([command])
+    world.wait_for_healthy_voters(3)
+    assert read_test_keys(world) == {b"kept", b"keen"}
+
+
+@pytest.mark.long
+def test_repair_continues_from_the_survivor_if_the_others_cannot_start(
+    playground: Playground, world: World, tmp_path: Path
+) -> None:
+    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    instances = [world.get_machine(number).instance for number in (2, 3)]
+    playground.unprotect_instances(*instances)
+    ec2.stop_instances(InstanceIds=instances)
+    wait_until(lambda: len(world.endpoints) == 1, "the machines are off")
+    with world.inject_fault("no-capacity", "us-east-1b\nus-east-1c"):
+        output = shell.run_commands(["! etcd-resize repair --yes"])
+        assert "story works again, but story-2, story-3 cannot be replaced" in output, output
+        output, command = run_failing_status(shell)
+        assert command == "etcd-resize --stack story replace story-2 story-3 --zone us-east-1a", output
+        assert "InstanceType=t4g.medium" in output
+        shell.deploy([command])
+    assert read_zone_letters(shell) == "aaa"
+    assert b"kept" in read_test_keys(world)
 
 
 @pytest.mark.long
@@ -117,7 +185,7 @@ def test_automatic_replacement_does_not_block_a_move(
     with world.inject_fault("no-capacity", "us-east-1b"):
         terminate_and_wait_for_healing(2, "UPDATE_ROLLBACK_COMPLETE")
         output, command = run_failing_status(shell)
-        assert command == "etcd-resize --stack moves replace moves-2 --zone us-east-1c", output
+        assert command == "etcd-resize --stack moves replace moves-2 --zone us-east-1a", output
         assert "etcd-resize replace moves-2 InstanceType=t4g.medium" in output
         shell.deploy([command])
 
@@ -126,4 +194,4 @@ def test_automatic_replacement_does_not_block_a_move(
         terminate_and_wait_for_healing(3, "UPDATE_IN_PROGRESS")
         wait_until(lambda: world.is_machine_replaced(old), "an instance that never answers is launched")
     assert "is rolled back first" in shell.deploy(["etcd-resize replace moves-3 --zone us-east-1b"])
-    assert read_zone_letters(shell) == "acb"
+    assert read_zone_letters(shell) == "aab"

@@ -100,6 +100,11 @@ class FakeInstances:
         if not self.has_capacity:
             raise NoCapacity(f"cannot start {instance}: InsufficientInstanceCapacity", remedy="")
 
+    def force_stop(self, instance: str) -> None:
+        self.raise_if_broken()
+        self.power_actions.append(f"stop {instance}")
+        self.stopped.add(instance)
+
     def reboot(self, instance: str) -> None:
         assert self.get_state_and_scheduled_stop(instance).state == "running", f"{instance} was restarted"
         self.power_actions.append(f"restart {instance}")

@@ -45,6 +45,7 @@ from tests.support.recovery_stacks import take_fake_snapshot
 
 DAMAGED_DATA_OUTPUT = "cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d"
 """The last line of the stack trace that etcdutl prints for a database with a zeroed page."""
+FAILED_ZONE = "us-east-1b"
 DELETED_ALARM = StackResource("watch", "QuorumAlarm", "AWS::CloudWatch::Alarm", "etcd-Watch-QuorumAlarm")
 
 
@@ -79,6 +80,8 @@ class Host:
     """Whether a security group hides the instance from the functions. Its member still votes."""
     is_disk_full: bool = False
     """Whether a full disk keeps etcd down, and makes the agent's answers unintelligible."""
+    is_in_failed_zone: bool = False
+    """Whether EC2 can neither start nor stop the instance."""
     failed_restore: bool = False
     restarted_at: float = float("-inf")
 
@@ -327,6 +330,7 @@ class SimulatedInstanceControl(InstanceControl):
                 instance,
                 "running" if host.is_powered else "stopped",
                 self._world.clock.now - host.restarted_at,
+                zone=FAILED_ZONE if host.is_in_failed_zone else "",
             )
             for instance, host in self._world.hosts.items()
         ]
@@ -339,13 +343,24 @@ class SimulatedInstanceControl(InstanceControl):
         statuses = self._world.get_statuses(identities.values())
         return {instance: statuses[identity] for instance, identity in identities.items()}
 
-    def restart(self, instances: Collection[MemberInstance]) -> None:
-        for instance in instances:
-            self._world.set_power(instance.id, is_powered=True)
+    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        return self._set_power(instances, is_powered=True)
 
-    def stop(self, instances: Collection[MemberInstance]) -> None:
+    def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        return self._set_power(instances, is_powered=False)
+
+    def _set_power(self, instances: Collection[MemberInstance], *, is_powered: bool) -> list[MemberInstance]:
+        failed = [instance for instance in instances if self._world.hosts[instance.id].is_in_failed_zone]
         for instance in instances:
-            self._world.set_power(instance.id, is_powered=False)
+            if instance not in failed:
+                self._world.set_power(instance.id, is_powered=is_powered)
+        return failed
+
+    def wait_for_terminations(self) -> list[MemberInstance]:
+        return []
+
+    def permit_automatic_stop(self, instances: Collection[MemberInstance]) -> None:
+        """Do nothing, because the simulated functions need no permissions."""
 
 
 class SimulatedOperations(StackOperations):
@@ -398,7 +413,12 @@ class SimulatedOperations(StackOperations):
             [*self.instances.list_instances(), *terminated],
             parameters=self.stack.parameters,
             resource_problems=problems,
+            failed_zones=[FAILED_ZONE],
         )
+
+    def explain_blocked_replacement(self, lost_members: str) -> str:
+        is_blocked = any(host.is_in_failed_zone for host in self._world.hosts.values())
+        return f"{lost_members} cannot be replaced now" if is_blocked else ""
 
     def take_inventory(self) -> Inventory:
         return Inventory(missing=tuple(self._world.deleted_resources))

@@ -190,6 +190,11 @@ class Instances:
                 raise NoCapacity(error.problem.text, RETRY_LATER_REMEDY) from error
             raise
 
+    def force_stop(self, instance: str) -> None:
+        """Stop an instance whose data is no longer needed. EC2 cuts the power if it does not shut down in time."""
+        with translate_aws_errors(f"stop {instance}"):
+            self._ec2.stop_instances(InstanceIds=[instance], Force=True)
+
     def reboot(self, instance: str) -> None:
         """Reboot a running instance, even if it hangs.
 
@@ -202,8 +207,9 @@ class Instances:
         """Turn the stop protection and the termination protection of an instance on or off.
 
         A terminated instance is not an error. An unknown instance is an error only when the protection is turned
-        on. An instance that hangs in the state ``stopping`` keeps its protection, because the outage of its zone must
-        not roll back the update that replaces it. ``etcd-resize repair`` deletes such an instance later.
+        on. An instance that hangs in the state ``stopping``, or for which EC2 reports an internal error, keeps its
+        protection, because the outage of its zone must not roll back the update that replaces it. ``etcd-resize
+        repair`` deletes such an instance later.
         """
         change = "turn on" if protected else "turn off"
         for name in _PROTECTION_ATTRIBUTES:
@@ -217,8 +223,10 @@ class Instances:
                 descriptions = [] if _is_instance_not_found(error) else self._describe_instance(instance)
                 if any(map(_is_terminated, descriptions)) or not (descriptions or protected):
                     return
-                if not protected and any(map(_is_stopping, descriptions)):
-                    logger.warning("the instance is still stopping, so it stays protected: %s", error)
+                if not protected and (
+                    get_error_code(error) == "InternalError" or any(map(_is_stopping, descriptions))
+                ):
+                    logger.warning("the instance stays protected: %s", error)
                     return
                 raise
 

@@ -25,6 +25,7 @@ from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Missing, Problem, Refused
 from etcd_resize.etcd import releases
+from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.observation import add_history, observe_members
 from etcd_resize.maintenance.report import (
@@ -200,6 +201,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         if not read_only and _is_stack_being_created(stack):
             heartbeat.emit_heartbeat_metric(stack.name, stack.services.clock.time())
         return {"text": ["the cluster is not complete yet"]}
+    if not read_only:
+        stop_abandoned_instances(stack.services, report.observed.state)
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
         report = replace(report, healing=heal_dead_member(stack, report, minutes * 60.0, read_only=read_only))
     if days := int(os.environ["REFRESH_DAYS"]):

@@ -36,6 +36,7 @@ from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS, InstanceStatus
 from etcd_resize.planning import clients, trends
 from etcd_resize.planning.causes import find_causes, find_partition
 from etcd_resize.planning.evidence import MemberEvidence, find_early_warnings, serialize_evidence
+from etcd_resize.planning.fencing import list_instances_to_fence
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.links import PeerLinks
 from etcd_resize.planning.replacement import is_newer_image
@@ -671,6 +672,7 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "healing": report.healing.step_text if report.healing else "off",
         "refreshing": report.refreshing.step_text if report.refreshing else "off",
         "recovering": observed.state.recovery.unfinished,
+        "unstopped": list_instances_to_fence(observed.state),
         "problems": [*map(str, report.problems)],
         "warnings": [*map(str, warnings)],
         "findings": {

@@ -38,3 +38,5 @@ class RecoveryRequest:
     """The names of the members whose data the user has given up with ``--give-up``."""
     failed_sources: tuple[RecoverySource, ...] = ()
     """The members and snapshots from which this run of the command has already failed to start the cluster."""
+    unstopped_instances: tuple[str, ...] = ()
+    """The instances that EC2 could not stop. The command has decided that the recovery does not wait for them."""

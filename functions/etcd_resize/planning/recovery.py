@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from etcd_resize.errors import Refused
@@ -112,15 +112,22 @@ def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: 
     )
 
 
-def plan_stop_members(survivors: SurvivingMembers, commanded_instances: frozenset[str]) -> Plan:
+def plan_stop_members(
+    survivors: SurvivingMembers,
+    commanded_instances: frozenset[str],
+    unstopped_instances: Collection[str] = (),
+) -> Plan:
     """Plan to stop the etcd of every member.
 
-    ``commanded_instances`` contains the IDs of the instances that have already received the stop command.
+    ``commanded_instances`` contains the IDs of the instances that have already received the stop command. The
+    ``unstopped_instances`` are left running, unless their agents respond.
     """
     running = [
         managed
         for managed in survivors.members
-        if not survivors.get_instance_status(managed).stopped and not survivors.is_instance_stopped(managed)
+        if not survivors.get_instance_status(managed).stopped
+        and not survivors.is_instance_stopped(managed)
+        and (managed.instance not in unstopped_instances or managed in survivors.responding_members)
     ]
     goal = "stop all members"
     return Plan(

@@ -33,6 +33,7 @@ from etcd_resize.model.records import (
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
+from etcd_resize.planning.fencing import find_unstopped_instances
 from etcd_resize.planning.recovery import SurvivingMembers, sort_stopped_members_by_revision
 from etcd_resize.planning.recovery_sources import (
     find_intact_majority_error,
@@ -422,6 +423,7 @@ def _build_new_cluster_record(
         snapshot_uri=snapshot.uri if snapshot else "",
         stale_addresses=tuple(sorted(stale_addresses)),
         abandoned_addresses=tuple(sorted(abandoned_addresses)),
+        unstopped_instances=find_unstopped_instances(state, survivors),
     )
 
 

@@ -222,7 +222,9 @@ class _RecoveryProcedure:
         survivors = self._executor.run_loop_until_done_or_out_of_time(
             self._executor.create_loop(None, {StopEtcd: stop_member}),
             self._poll_instances_and_write_heartbeat,
-            lambda survivors, _: plan_stop_members(survivors, frozenset(commanded_instances)),
+            lambda survivors, _: plan_stop_members(
+                survivors, frozenset(commanded_instances), self._request.unstopped_instances
+            ),
         )
         self._observation, self._stopped_at = Observation(None, survivors), self._clock.monotonic()
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))

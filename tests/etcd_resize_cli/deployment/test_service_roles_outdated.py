@@ -110,6 +110,7 @@ def make_recovery(
     monkeypatch.setattr(operations, "describe_snapshot", lambda uri: uri)
     monkeypatch.setattr(operations, "copy_snapshot_for_restore", lambda uri: uri)
     monkeypatch.setattr(Recovery, "_stop_instances_that_cannot_take_part", stop)
+    monkeypatch.setattr(Recovery, "_accept_unstopped_instances", lambda *_: None)
     return Recovery(operations), output, stop
 
 

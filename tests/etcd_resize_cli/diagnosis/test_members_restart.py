@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.zones import power_failures
 
 
 class FakeEc2:
@@ -90,3 +93,17 @@ def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected()
     ec2.protected = ec2.has_termination_protection = False
     members.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", False)
+
+
+def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def time_out(**_: object) -> None:
+        raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
+
+    ec2 = FakeEc2()
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(ec2, "wait", time_out)
+    with pytest.raises(CommandError, match="availability zone may have failed"):
+        members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    assert power_failures.read("i-1")

@@ -24,6 +24,7 @@ from etcd_resize_cli.zones.findings import (
     ZoneObservations,
     diagnose_failed_zones,
     find_layout_warning,
+    find_zone_failures,
 )
 from etcd_resize_cli.zones.placement import Layout, Subnet
 from tests.support.failure_scenarios import MonitoredStack
@@ -56,8 +57,14 @@ def build_situation(layout: Layout, *down: int, **instance_fields: Any) -> Situa
 
 def advise(situation: Situation, layout: Layout | None, **evidence: Any) -> tuple[str, str]:
     """Return the text of all problems, and the next command."""
-    zone_problems = diagnose_failed_zones(ZoneObservations(situation, layout, NOW, **evidence))
-    problems = diagnose_problems(replace(situation, zone_problems=zone_problems))
+    observed = ZoneObservations(situation, layout, NOW, **evidence)
+    problems = diagnose_problems(
+        replace(
+            situation,
+            zone_problems=diagnose_failed_zones(observed),
+            failed_zones=find_zone_failures(observed),
+        )
+    )
     return "\n".join(map(str, problems)), choose_next_command(problems)
 
 
@@ -148,6 +155,13 @@ def test_a_member_that_is_down_elsewhere_is_replaced_too_but_does_not_move() -> 
         advise(build_situation(layout, 2, 3), layout)[1]
         == "etcd-resize replace etcd-2 etcd-3 SubnetIds=a,b,a"
     )
+
+
+def test_no_restart_is_suggested_in_a_failed_zone_even_if_no_move_is_possible() -> None:
+    layout = build_layout("a,b,c", impaired="b")
+    assert advise(replace(build_situation(layout, 2), status="UPDATE_IN_PROGRESS"), layout)[1] == ""
+    layout = build_layout("b", zones="b", impaired="b")
+    assert advise(build_situation(layout, 2), layout)[1] == ""
 
 
 def test_without_another_zone_another_type_is_next() -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from dataclasses import replace
 from itertools import combinations, product
+from unittest import mock
 
 import pytest
+from rich.console import Console
 
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.zones.move import plan_move
+from etcd_resize_cli.zones.move import plan_move, prepare_move
 from etcd_resize_cli.zones.placement import Layout, Subnet
 from etcd_resize_cli.zones.survey import parse_subnet
 from tests.support.zone_layouts import build_layout
@@ -144,3 +148,31 @@ def test_subnets_are_classified_by_their_route_tables() -> None:
     assert parse_subnet({**subnet, "SubnetId": "other"}, tables, [], "1").is_public
     assert parse_subnet(subnet, [], [], "1").is_public is None
     assert not parse_subnet(subnet, tables, [], "2").needs_s3_endpoint
+
+
+@pytest.mark.parametrize(
+    ("token", "status", "dry_run", "is_cancelled"),
+    [
+        ("heal-etcd-2-17", "UPDATE_IN_PROGRESS", False, True),
+        ("heal-etcd-2-17", "UPDATE_IN_PROGRESS", True, False),
+        ("heal-etcd-2-17", "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS", False, False),
+        ("heal-etcd-3-17", "UPDATE_IN_PROGRESS", False, False),
+        ("", "UPDATE_IN_PROGRESS", False, False),
+    ],
+)
+def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
+    monkeypatch: pytest.MonkeyPatch, token: str, status: str, *, dry_run: bool, is_cancelled: bool
+) -> None:
+    monkeypatch.setattr("etcd_resize_cli.zones.survey.describe_layout", lambda *_: build_layout("a,b,c"))
+    account = mock.Mock()
+    client = account.client.return_value
+    start = {"StackId": "id", "PhysicalResourceId": "id", "ResourceStatus": "UPDATE_IN_PROGRESS"}
+    client.get_paginator().paginate.return_value = [{"StackEvents": [{**start, "ClientRequestToken": token}]}]
+    client.describe_stacks.return_value = {
+        "Stacks": [{"StackName": "etcd", "StackId": "id", "StackStatus": "UPDATE_ROLLBACK_COMPLETE"}]
+    }
+    arguments = Namespace(zone="c", dry_run=dry_run)
+    stack, _ = prepare_move(
+        account, Stack("etcd", "id", status, {}, {}), ["etcd-2"], [], arguments, Console(quiet=True)
+    )
+    assert (client.cancel_update_stack.called, stack.is_changing) == (is_cancelled, not is_cancelled)

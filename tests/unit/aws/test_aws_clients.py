@@ -24,7 +24,7 @@ from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import HostedZone, Images, Instances
 from etcd_resize.compatibility import takeover
-from etcd_resize.errors import Missing, Overtaken, Refused, Unanswered, Unreached
+from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import (
     LockRecord,
@@ -516,6 +516,30 @@ def test_instance_unknown_to_ec2_counts_as_terminated(instances: Instances, ec2:
     ec2.add_client_error("describe_instance_status", "UnauthorizedOperation", "no")
     with pytest.raises(Refused, match=r"cannot look up the instance i-.*: UnauthorizedOperation: no"):
         instances.get_state_and_scheduled_stop(DESIRED_MEMBER.instance)
+
+
+@pytest.mark.parametrize(
+    ("code", "state"), [("IncorrectInstanceState", "stopping"), ("InternalError", "running")]
+)
+def test_a_failed_zone_does_not_fail_the_removal_of_a_member(
+    instances: Instances, ec2: Stubber, code: str, state: str
+) -> None:
+    ec2.add_client_error("modify_instance_attribute", code)
+    ec2.add_response("describe_instances", {"Reservations": [{"Instances": [{"State": {"Name": state}}]}]})
+    instances.unprotect(DESIRED_MEMBER.instance)
+    ec2.assert_no_pending_responses()
+
+
+def test_lack_of_capacity_and_failed_zones_are_recognized(instances: Instances, ec2: Stubber) -> None:
+    ec2.add_client_error("start_instances", "InsufficientInstanceCapacity", http_status_code=500)
+    with pytest.raises(NoCapacity):
+        instances.start(DESIRED_MEMBER.instance)
+    zones = [
+        {"ZoneName": state, "State": state}
+        for state in ("available", "information", "impaired", "unavailable")
+    ]
+    ec2.add_response("describe_availability_zones", {"AvailabilityZones": zones})
+    assert instances.list_failed_zones() == {"impaired", "unavailable"}
 
 
 def test_an_instance_is_started_and_restarted(instances: Instances, ec2: Stubber) -> None:

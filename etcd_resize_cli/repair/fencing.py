@@ -1,0 +1,75 @@
+"""Stop, or keep track of, the instances of an old cluster that EC2 could not stop during a repair or restore."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from botocore.exceptions import BotoCoreError, ClientError, WaiterError
+
+from etcd_resize.aws import format_tags
+from etcd_resize.planning.fencing import ABANDONED_TAG
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import findings, members
+from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
+from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.zones import power_failures
+
+FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
+"""How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""
+
+
+def choose_stop_timeout(instance: MemberInstance, failed_zones: Collection[str]) -> float:
+    """Return how many seconds an instance may take to stop before it counts as one that EC2 cannot stop."""
+    failure = power_failures.read(instance.id)
+    is_hopeless = instance.zone in failed_zones or (failure and failure.action == "stop")
+    return FAILED_ZONE_STOP_TIMEOUT_SECONDS if is_hopeless else members.STOP_TIMEOUT_SECONDS
+
+
+def permit_automatic_stop(account: Account, instances: Collection[MemberInstance]) -> Iterator[str]:
+    """Allow the health function to stop these instances later, and yield a warning for each step that EC2 refuses."""
+    ec2 = account.client("ec2")
+    for instance in instances:
+        try:
+            ec2.create_tags(Resources=[instance.id], Tags=format_tags({ABANDONED_TAG: "true"}))
+            members.set_stop_protection(ec2, instance.id, is_enabled=False)
+        except (BotoCoreError, ClientError) as error:
+            yield (
+                f"The stack may be unable to stop {instance.label} by itself ({error}). Run etcd-resize repair as soon"
+                " as its zone works again."
+            )
+
+
+def plan_stopping_abandoned_instances(account: Account, situation: Situation) -> Iterator[Repair]:
+    """Yield a repair that stops the abandoned instances which are running.
+
+    The repair is not offered while it is known to be futile, unless the cluster does not work either.
+    """
+    futile_zones = situation.failed_zones if situation.report.get("has_quorum") else ()
+    instances = [
+        instance
+        for instance in findings.find_unfenced_instances(situation)
+        if instance.state == "running" and instance.zone not in futile_zones
+    ]
+    if instances:
+        labels = ", ".join(instance.label for instance in instances)
+        yield Repair(
+            f"stop {labels}, which may still run the old cluster", lambda: _stop_all(account, instances)
+        )
+
+
+def _stop_all(account: Account, instances: Collection[MemberInstance]) -> None:
+    """Stop the instances. One that EC2 still cannot stop is only reported, so that the other repairs can go on."""
+    running = {instance.label for instance in instances}
+    for instance in instances:
+        try:
+            members.stop_instance(account, instance.id, choose_stop_timeout(instance, ()))
+        except (ClientError, WaiterError) as error:
+            if not power_failures.classify_error(error):
+                raise
+            # The stop protection is on again, and would keep the health function from stopping the instance.
+            for warning in permit_automatic_stop(account, [instance]):
+                print(warning)
+        else:
+            running.remove(instance.label)
+    if running:
+        print(f"EC2 still cannot stop {', '.join(sorted(running))}.")

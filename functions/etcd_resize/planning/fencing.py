@@ -1,0 +1,71 @@
+"""Decide about the instances that a recovery leaves behind, because EC2 cannot stop them. This module does no I/O.
+
+Such an instance may still run a member of the old cluster. A security group does not fence it, because a change of
+the rules does not end connections that exist, and may not reach a zone that has failed. Too few of them cannot accept
+a write. Enough of them for the old quorum form a second cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from etcd_resize.errors import Refused
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.records import State
+from etcd_resize.planning.recovery import SurvivingMembers
+
+ABANDONED_TAG = "etcd-resize:abandoned"
+"""The tag without which the health function has no permission to stop an instance."""
+TWO_CLUSTERS_RISK = (
+    "They are enough for the quorum of the old cluster, so there may be two clusters with the same names. Clients that"
+    " reach the old one read outdated data, their writes there are lost, and two clients can hold the same lock"
+)
+
+
+def check_recovery_can_leave_running(
+    unstopped: Mapping[str, str], old_size: int, abandoned: Collection[str]
+) -> str:
+    """Return the warning about instances that EC2 cannot stop, or raise Refused if the recovery must not go on.
+
+    ``unstopped`` maps the ID of each such instance to the name of its member. ``old_size`` is the number of voters in
+    the old cluster. ``abandoned`` contains the member names and the instance IDs that the user has given with
+    ``--abandon``.
+    """
+    labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
+    cause = f"EC2 cannot stop {labels}, so etcd may still run there"
+    promise = "They are stopped as soon as EC2 allows it, and etcd-resize status warns until then."
+    if len(unstopped) < compute_quorum_size(old_size):
+        return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {promise}"
+    if all(instance in abandoned or member in abandoned for instance, member in unstopped.items()):
+        return f"{cause}. {TWO_CLUSTERS_RISK}. You have accepted this with --abandon. {promise}"
+    raise Refused(
+        f"{cause}. {TWO_CLUSTERS_RISK}. Nothing was rebuilt",
+        "run this again when their availability zone works, and no data is lost. To accept the risk instead, add"
+        f" --abandon {','.join(sorted({*unstopped.values()}))}",
+    )
+
+
+def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple[str, ...]:
+    """Return the IDs of the instances on which an old cluster may still run when a recovery starts the new one."""
+    current = {managed.instance for managed in survivors.members}
+    running = {
+        managed.instance
+        for managed in survivors.members
+        if not (survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed))
+    }
+    return tuple(sorted(running | ({*state.recovery.unstopped_instances} - current)))
+
+
+def list_instances_to_fence(state: State) -> list[str]:
+    """Return the IDs of the instances that a recovery could not stop, and whose members have not rejoined since.
+
+    The result is empty as long as the recovery can be undone, because the old cluster would then need them.
+    """
+    if state.checkpoint:
+        return []
+    rejoined = {
+        managed.instance
+        for managed in state.members
+        if managed.identity.address not in state.recovery.abandoned_addresses
+    }
+    return [instance for instance in state.recovery.unstopped_instances if instance not in rejoined]

@@ -1,0 +1,105 @@
+"""Test how a repair or restore deals with instances that EC2 cannot start or stop, on a simulated stack."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.maintenance.fencing import stop_abandoned_instances
+from etcd_resize.model.records import RecoveryCheckpoint
+from etcd_resize.planning.fencing import check_recovery_can_leave_running, list_instances_to_fence
+from etcd_resize_cli.diagnosis.findings import diagnose_problems
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.etcd_resize_cli.repair.test_recovery import count_writes, create_stack, get_host, get_instance
+from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
+
+
+def lose_zone(world: SimulatedStack, *numbers: int) -> None:
+    """Make these members unreachable, and make EC2 unable to start or stop their instances."""
+    for number in numbers:
+        host = get_host(world, number)
+        host.is_in_failed_zone = host.is_firewalled = host.has_crashed = True
+    world.synchronize()
+
+
+def run_repair(world: SimulatedStack, *abandon: str) -> str:
+    operations = SimulatedOperations(world)
+    RepairWorkflow(operations, abandon=abandon).run()
+    return operations.output.getvalue()
+
+
+def list_problem_kinds(world: SimulatedStack) -> list[str]:
+    return [problem.kind for problem in diagnose_problems(SimulatedOperations(world).observe_cluster())]
+
+
+def test_a_repair_continues_from_the_survivor_if_the_others_cannot_start() -> None:
+    world = create_stack(3)
+    for number in (2, 3):
+        world.set_power(get_instance(world, number), is_powered=False)
+    lose_zone(world, 2, 3)
+    assert "works again, but etcd-2, etcd-3 cannot be replaced" in run_repair(world)
+    assert count_writes(world) == 2
+    assert list_instances_to_fence(world.state) == []
+
+
+def test_a_minority_is_left_running_and_stopped_as_soon_as_ec2_allows_it() -> None:
+    world = create_stack(3)
+    world.destroy(get_instance(world, 2))
+    lose_zone(world, 3)
+    assert "too few for the quorum of the old cluster" in run_repair(world)
+    assert count_writes(world) == 2
+    assert list_problem_kinds(world)[0] == "unfenced"
+
+    world.instances.broken = "InternalError"
+    stop_abandoned_instances(world.create_services(), world.state)
+    world.instances.broken = ""
+    for _ in range(2):
+        stop_abandoned_instances(world.create_services(), world.state)
+    assert world.instances.power_actions == [f"stop {get_instance(world, 3)}"]
+    world.set_power(get_instance(world, 3), is_powered=False)
+    assert "unfenced" not in list_problem_kinds(world)
+
+
+@pytest.mark.parametrize("abandon", [(), ("etcd-2",), ("etcd-1", "etcd-3")])
+def test_a_majority_that_may_still_run_stops_a_repair_and_a_restore(abandon: tuple[str, ...]) -> None:
+    world = create_stack(3)
+    snapshot = world.take_snapshot()
+    lose_zone(world, 2, 3)
+    before = world.state
+    with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-2,etcd-3$"):
+        run_repair(world, *abandon)
+    with pytest.raises(CommandError, match="two clusters"):
+        Recovery(SimulatedOperations(world), abandon=abandon).restore_snapshot(snapshot, dry_run=False)
+    assert world.state == before
+
+
+def test_an_abandoned_majority_needs_no_second_consent_in_the_next_repair() -> None:
+    world = create_stack(3)
+    lose_zone(world, 2, 3)
+    assert "two clusters" in run_repair(world, "etcd-2", get_instance(world, 3))
+    abandoned = sorted(get_instance(world, number) for number in (2, 3))
+    assert list_instances_to_fence(world.state) == abandoned
+    Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
+    assert (count_writes(world), list_instances_to_fence(world.state)) == (2, abandoned)
+
+
+def test_no_instance_is_stopped_while_a_recovery_can_be_undone_or_after_its_member_has_rejoined() -> None:
+    world = create_stack(3)
+    lose_zone(world, 2, 3)
+    run_repair(world, "etcd-2", "etcd-3")
+    state = world.state
+    assert list_instances_to_fence(replace(state, checkpoint=RecoveryCheckpoint())) == []
+    recovery = state.recovery.with_rejoined_member(get_host(world, 2).machine.identity.address)
+    assert list_instances_to_fence(replace(state, recovery=recovery)) == [get_instance(world, 3)]
+
+
+@pytest.mark.parametrize(("size", "tolerated"), [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)])
+def test_the_limit_is_one_less_than_the_old_quorum(size: int, tolerated: int) -> None:
+    instances = [(f"i-{number}", f"etcd-{number}") for number in range(tolerated + 1)]
+    assert "too few" in check_recovery_can_leave_running(dict(instances[1:]), size, ())
+    with pytest.raises(Refused, match="EC2 cannot stop"):
+        check_recovery_can_leave_running(dict(instances), size, ())
