@@ -84,9 +84,8 @@ def parse_subnet(
         for route in table.get("Routes", ())
     )
     is_usable = not (subnet.get("Ipv6Native") or subnet.get("OutpostArn"))
-    is_own = (
-        subnet.get("OwnerId", account_id) == account_id
-    )  # Only the owner of a shared VPC can add an endpoint.
+    # Only the owner of a shared VPC can add an endpoint.
+    is_own = subnet.get("OwnerId", account_id) == account_id
     return Subnet(
         subnet_id,
         subnet["AvailabilityZone"],

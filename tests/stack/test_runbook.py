@@ -68,7 +68,9 @@ STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
     "Park a cluster",
     "Changes from the defaults",
 )
-VOLATILE_OUTPUT_PATTERN = re.compile(r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader")
+VOLATILE_OUTPUT_PATTERN = re.compile(
+    r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader|us-east-1[a-c]"
+)
 """The parts of the output of ``status`` that differ between two clusters."""
 MEMBERS_TO_KILL = {
     "Dead member": ("etcd-2",),
