@@ -9,13 +9,17 @@ import pytest
 
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import Step
+from etcd_resize.planning import recovery_phases  # noqa: F401 - it defines more steps
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 SAMPLE_VALUES = {
     "str": "{a text}",
+    "bool": True,
+    "int": 7,
     "float": 5.0,
     "Identity": IDENTITY,
     "DesiredMember": DesiredMember(IDENTITY, "i-2"),
+    "tuple[DesiredMember, ...]": (DesiredMember(IDENTITY, "i-2"),),
     "Member": Member(2, "etcd-2", (IDENTITY.peer_url,)),
 }
 
