@@ -42,7 +42,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines.containers import Container
 from playground.machines.network import Network
 from tests.support.etcd import require_etcd, try_read_view
-from tests.support.fake_instance import send_signed_command
+from tests.support.fake_instance import BUCKET_URL, send_signed_command
 from tests.support.membership_changes import (
     add_learner_with_retries,
     promote_with_retries,
@@ -55,6 +55,14 @@ RECOVERY_TOKEN = "token-2"  # noqa: S105 - a cluster token is not a secret
 """The token of the cluster that the machine starts in the final recovery."""
 INTERFERING_ENVIRONMENT = "Environment=HTTPS_PROXY=http://127.0.0.1:9 ETCD_LOG_LEVEL=warn"
 """A nonexistent proxy on the machine's own loopback, and a log level that hides the lines that scripts wait for."""
+
+UPLOAD_LOG_SCRIPT = f"""\
+work=$(mktemp -d) && cd {INSTANCE_CONFIG_DIR} || exit 1
+echo 'LOG=1 {BUCKET_URL}_logs/log' >"$work/command"
+printf '#!/bin/sh\\ncat >%s/uploaded\\n' "$work" >"$work/curl" && chmod 755 "$work/curl"
+PATH=$work:$PATH sh commands/upload_log.sh "$work" && gzip -d <"$work/uploaded"
+"""
+"""A script that runs the agent's log upload with a stub for curl, and prints the response and the uploaded log."""
 
 
 def add_interfering_drop_in(root: Path, unit: str) -> None:
@@ -81,6 +89,7 @@ class HostCluster:
             "tls",
             ca_certificate=self.issuer.authority.certificate,
             peer_common_name=self.issuer.peers,
+            upload_url_prefix=f"{BUCKET_URL}etcd/restore/",
         )
         (self.etcd,) = self.issuer.start_cluster(require_etcd(version), {"etcd-1": within.gateway_address})
 
@@ -259,7 +268,7 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
 
 
 def check_evidence(cluster: HostCluster, machine: Container) -> None:
-    """Check that the agent gets its figures from a real systemd, and that the timer limits the logs."""
+    """Check that the agent gets its figures and its log from a real systemd, and that the timer limits the logs."""
     cluster.wait_for_status(
         lambda status: (
             (status.fatal_error, status.memory_kills, status.disk_read_only) == ("", 0, False)
@@ -270,6 +279,9 @@ def check_evidence(cluster: HostCluster, machine: Container) -> None:
     )
     assert machine.run("systemctl", "is-active", f"{LIMIT_LOGS_UNIT}.timer") == "active\n"
     machine.run("systemctl", "start", f"{LIMIT_LOGS_UNIT}.service")
+    output = machine.run("sh", "-c", UPLOAD_LOG_SCRIPT)
+    assert output.startswith("taken\n"), output[:200]
+    assert ("ready to serve" in output, "lines are missing" in output) == (True, False)
 
 
 def check_recovery_from_own_data(cluster: HostCluster, machine: Container, unit: str) -> None:

@@ -89,8 +89,8 @@ write_derived_variables() {
 }
 
 systemctl daemon-reload
-systemctl start etcd-talk.socket
+systemctl start etcd-talk.socket etcd-limit-logs.timer
 [ ! -s "$USER_DOCUMENT" ] || apply_user_document_and_wait
 [ -e "$DERIVED_VARIABLES_FILE" ] || write_derived_variables
-systemctl start --no-block etcd-prepare.service "$UNIT" etcd-resize-restored.service etcd-limit-logs.timer
+systemctl start --no-block etcd-prepare.service "$UNIT" etcd-resize-restored.service
 wait
