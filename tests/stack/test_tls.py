@@ -45,6 +45,11 @@ CA_ROTATION_STEPS = PAGE["Change the certificate authority"]
 (JOIN_COMMANDS,) = read_command_blocks("docs/existing-cluster.md")["With TLS"]
 
 
+def list_serials(crl: x509.CertificateRevocationList) -> set[str]:
+    """Return the serial numbers on a revocation list, in hexadecimal."""
+    return {f"{entry.serial_number:x}" for entry in crl}
+
+
 @pytest.mark.ci
 def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
@@ -63,6 +68,9 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     assert_a_forged_event_gets_no_certificate(world)
     with world.write_in_background_and_verify():
         world.resize(3)
+    revoked = set(json.loads(read_object("pki/revoked")))
+    crl_file = world.machines[0].folder / "root" / INSTANCE_CONFIG_DIR.lstrip("/") / CRL_FILE
+    assert list_serials(x509.load_der_x509_crl(crl_file.read_bytes())) == revoked != set()
     machines_before = world.fingerprint_machines()
     rotate_ca(world, desk)
     assert playground.invoke_function("sealed", "Provider", {"renew": True})["sealed/stacks/sealed"] == "", (
@@ -80,17 +88,13 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
         view_with_credentials(bundle, world)
     with pytest.raises(Retryable, match="TLS: the member does not accept the function's certificate"):
         view_with_credentials(Credentials(renewed.authority, bundle.certificate, bundle.key), world)
-    revoked = set(json.loads(read_object("pki/revoked")))
     connections = Connections(lambda: renewed)
     end = CRL_ETCD_KEY.encode() + b"\0"
     published_crl = connections.read(world.endpoints[0], CRL_ETCD_KEY.encode(), end, 5)[CRL_ETCD_KEY.encode()]
     connections.close()
-    crl_on_disk = (
-        world.machines[0].folder / "root" / INSTANCE_CONFIG_DIR.lstrip("/") / CRL_FILE
-    ).read_bytes()
-    for crl in (x509.load_pem_x509_crl(published_crl), x509.load_der_x509_crl(crl_on_disk)):
-        assert {f"{element.serial_number:x}" for element in crl} == revoked
-    assert revoked
+    assert list_serials(x509.load_pem_x509_crl(published_crl)) == revoked
+    assert list_serials(x509.load_der_x509_crl(crl_file.read_bytes())) == set(), "its CA is retired"
+    assert set(json.loads(read_object("pki/revoked"))) == revoked
 
     encrypted = s3.head_object(Bucket=bucket, Key="sealed/pki/authority")
     assert encrypted["ServerSideEncryption"] == "aws:kms"
