@@ -242,6 +242,8 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/snapshots/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/stacks/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/userdata/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/_logs/requested/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/_logs/saved/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*/${AWS::AccountId}/*/*/*.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*/${AWS::AccountId}/*/*/snapshots/*'
           - Effect: Allow

@@ -782,6 +782,7 @@ Resources:
                   - !Sub ${Snapshots.Arn}/*/etcd/*
                   - !Sub ${Snapshots.Arn}/*/pki/*
                   - !Sub ${Snapshots.Arn}/*/client/*
+                  - !Sub ${Snapshots.Arn}/_logs/saved/* # An unhealthy member uploads its log, with a presigned URL.
               - Effect: Allow
                 Action: [s3:AbortMultipartUpload, s3:PutObject]
                 Resource:
@@ -1116,6 +1117,16 @@ Resources:
             Status: Enabled
             Prefix: !Sub ${ClusterName}/restore/
             ExpirationInDays: 1
+            NoncurrentVersionExpiration: {NoncurrentDays: 1}
+          - Id: requested-logs # etcd's logs can contain the names of keys.
+            Status: Enabled
+            Prefix: _logs/requested/
+            ExpirationInDays: 1
+            NoncurrentVersionExpiration: {NoncurrentDays: 1}
+          - Id: saved-logs
+            Status: Enabled
+            Prefix: _logs/saved/
+            ExpirationInDays: 14
             NoncurrentVersionExpiration: {NoncurrentDays: 1}
           - Id: unfinished-uploads
             Status: Enabled
@@ -1647,3 +1658,6 @@ Outputs:
   SnapshotsBucket:
     Description: The bucket with the snapshots. It stays when you delete the stack.
     Value: !Ref Snapshots
+  MemberLogs:
+    Description: The folder in the bucket to which the members upload their etcd logs.
+    Value: !Sub s3://${Snapshots}/_logs/

@@ -342,6 +342,9 @@ Resources:
               - Effect: Allow # The lock that lets only one function at a time restart members.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/restarts.json
+              - Effect: Allow # For etcd-resize logs, an instance uploads its log with a presigned URL.
+                Action: s3:PutObject
+                Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/_logs/requested/*
               - !If # To decrypt the function's client certificate, but not the CA.
                 - WithTls
                 - {Effect: Allow, Action: kms:Decrypt, Resource: !Ref CertificatesKey}

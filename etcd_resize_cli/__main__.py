@@ -54,6 +54,7 @@ RECORDED_COMMANDS = {
 """The commands that ``status`` can suggest. Their runs are recorded in the command history."""
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """The error codes with which AWS rejects expired credentials."""
+MEMBER_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]*-[0-9]+")
 VALID_CLUSTER_SIZES = tuple("1234567")
 EXPIRED_CREDENTIALS_MESSAGE = (
     "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status:"
@@ -150,15 +151,9 @@ def build_parser() -> argparse.ArgumentParser:
         help="like 3.7.4, by default the newest patch release; intermediate releases with a sha256 can precede it",
     )
     command("why", "print the reason of the last failed change")
-    log = command("logs", "print what a function of the stack has logged")
-    log.add_argument(
-        "function",
-        nargs="?",
-        default="resize",
-        choices=FUNCTION_DESCRIPTIONS,
-        help="; ".join(f"{name} {description}" for name, description in FUNCTION_DESCRIPTIONS.items()),
+    _add_logs_arguments(
+        command("logs", "print the etcd log of a member, or the log of a function of the stack")
     )
-    log.add_argument("--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)")
     command("connect", "download the client's certificate, and print the variables for etcdctl")
     _add_restart_arguments(command("restart", "stop and start the instances of members; their data stays"))
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
@@ -231,6 +226,25 @@ def _add_status_options(status: argparse.ArgumentParser) -> None:
         "--by-prefix",
         action="store_true",
         help="show the space that each key prefix uses, the largest first",
+    )
+
+
+def _add_logs_arguments(logs: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize logs``."""
+    functions = "; ".join(f"{name} {description}" for name, description in FUNCTION_DESCRIPTIONS.items())
+    logs.add_argument(
+        "source",
+        nargs="?",
+        default="resize",
+        type=_parse_log_source,
+        metavar="MEMBER|FUNCTION",
+        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}",
+    )
+    logs.add_argument("--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)")
+    logs.add_argument(
+        "--saved",
+        action="store_true",
+        help="print the whole logs that were saved before the member was replaced",
     )
 
 
@@ -415,6 +429,17 @@ def _parse_tag(text: str) -> tuple[str, str]:
     if not (name and equals):
         raise argparse.ArgumentTypeError(f"{text!r} must have a name and a value, like team=databases")
     return name, value
+
+
+def _parse_log_source(text: str) -> str:
+    """Return the text if it names a function or has the form of a member's name, and otherwise raise an error."""
+    if text in FUNCTION_DESCRIPTIONS or MEMBER_NAME_PATTERN.fullmatch(text):
+        return text
+    if close_matches := get_close_matches(text, FUNCTION_DESCRIPTIONS, n=1):
+        raise argparse.ArgumentTypeError(f"there is no {text}: do you mean {close_matches[0]}?")
+    raise argparse.ArgumentTypeError(
+        f"{text!r} must be a member like etcd-2, or one of the functions {', '.join(FUNCTION_DESCRIPTIONS)}"
+    )
 
 
 def _parse_cluster_size(text: str) -> int:

@@ -51,10 +51,19 @@ from etcd_resize_cli.deployment import (
 )
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
-from etcd_resize_cli.diagnosis import cluster_list, findings, members, prefixes, situations, summary
+from etcd_resize_cli.diagnosis import (
+    cluster_list,
+    findings,
+    member_logs,
+    members,
+    prefixes,
+    situations,
+    summary,
+)
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.formatting import escape_control_characters
 from etcd_resize_cli.repair import (
     client_advice,
     last_snapshot,
@@ -320,11 +329,19 @@ def why(account: Account, name: str, _: Namespace) -> int:
 
 
 def logs(account: Account, name: str, arguments: Namespace) -> int:
-    """Print the recent log lines of one of the stack's Lambda functions."""
-    for line in function_logs.read_log_lines(
-        account, get_cluster_stack(account, name), arguments.function, arguments.hours
-    ):
-        print(line)
+    """Print the recent log lines of a member's etcd, or of one of the stack's Lambda functions."""
+    source = arguments.source
+    is_member = "-" in source  # No function has a hyphen in its short name.
+    if arguments.saved and not is_member:
+        raise CommandError("--saved needs the name of a member, like etcd-resize logs etcd-2 --saved")
+    stack = get_cluster_stack(account, name)
+    if arguments.saved:
+        member_logs.print_saved_logs(account, stack, source)
+    elif is_member:
+        member_logs.print_member_log(account, stack, source, arguments.hours)
+    else:
+        for line in function_logs.read_log_lines(account, stack, source, arguments.hours):
+            print(escape_control_characters(line))
     return 0
 
 

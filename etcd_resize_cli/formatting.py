@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 AGE_IN_HOURS_THRESHOLD = 2
 """An age of at least this many hours is shown in hours instead of minutes."""
+_CONTROL_CHARACTER_PATTERN = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""The characters that a terminal interprets, or that reorder the text. Tabs and line feeds are not included."""
 
 
 def format_table(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -21,3 +24,8 @@ def format_age(seconds: float) -> str:
         if seconds < AGE_IN_HOURS_THRESHOLD * 3600
         else f"{seconds / 3600:.0f} hours"
     )
+
+
+def escape_control_characters(text: str) -> str:
+    r"""Replace the control characters in untrusted text with visible escapes, such as ``\x1b``."""
+    return _CONTROL_CHARACTER_PATTERN.sub(lambda match: match[0].encode("unicode_escape").decode(), text)

@@ -29,6 +29,8 @@ UNUSED_PERMISSIONS = {
     ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/may/stacks/may/restarts.json"): "only for a large database, as in test_kubernetes.py",
+    ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
+    ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",

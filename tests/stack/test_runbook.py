@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import subprocess
 from collections.abc import Iterator
 from fnmatch import fnmatch
 from pathlib import Path
@@ -68,6 +70,7 @@ STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
     "Park a cluster",
     "Changes from the defaults",
 )
+MEMBER_LOG_SECTION = "Read a member's log"
 VOLATILE_OUTPUT_PATTERN = re.compile(
     r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader|us-east-1[a-c]"
 )
@@ -202,6 +205,32 @@ def test_command_prints_logs_of_functions(desk: DocShell) -> None:
     assert "etcd-1" in desk.run_commands(LOGS_COMMANDS)
 
 
+def stop_etcd(machine: Machine) -> None:
+    """Stop the etcd of a process machine with that machine's own ``systemctl``. The agent keeps responding."""
+    environment = {"MACHINE": str(machine.folder), "PATH": os.defpath}
+    subprocess.run(
+        [machine.folder / "bin/systemctl", "stop", "etcd"], env=environment, check=True, timeout=60
+    )
+
+
+def test_log_of_a_dead_member_is_printed_before_and_after_its_replacement(
+    world: SameNameWorld, desk: DocShell
+) -> None:
+    ((print_log,),) = PAGE[MEMBER_LOG_SECTION]
+    dead = get_machine(world, "etcd-2")
+    stop_etcd(dead)
+    before = desk.run_commands([print_log])
+    assert f"etcd-2 on {dead.instance}:" in before
+    last_line = [line for line in before.splitlines() if '"msg"' in line][-1]
+    desk.run_commands(["etcd-resize replace etcd-2"])
+    world.wait_for_healthy_voters(3)
+    after = desk.run_commands([print_log])
+    assert last_line in after
+    assert f"etcd-2 on {get_machine(world, 'etcd-2').instance}:" in after
+    assert last_line in desk.run_commands(["etcd-resize logs etcd-2 --saved"])
+    assert "there is no member etcd-9" in desk.run_commands(["! etcd-resize logs etcd-9"])
+
+
 def test_command_prints_the_subnets_for_an_instance_type(desk: DocShell) -> None:
     assert "SubnetIds=subnet-" in desk.run_commands(LIST_SUBNETS_COMMANDS, {"TYPE": "t4g.small"})
 
@@ -237,6 +266,7 @@ def test_each_runbook_section_with_commands_is_tested() -> None:
         STOP_SECTION,
         PARK_SECTION,
         CHANGES_SECTION,
+        MEMBER_LOG_SECTION,
     }
 
 

@@ -303,6 +303,9 @@ class FakeBucket:
         self.archives[f"{cluster}/{name}"] = data
         return self.find_etcd_archive(cluster, name)
 
+    def presign_put(self, key: str) -> str:
+        return f"https://bucket/{key}?X-Amz-Signature=fake"
+
     def presign_get(self, uri: str) -> str:
         self._raise_if_broken()
         return f"https://archive/{uri.removeprefix('s3://')}?signed={next(self.numbers)}"

@@ -10,6 +10,7 @@ import gzip
 import itertools
 import re
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from functools import cache
 
@@ -49,6 +50,13 @@ def get_instance_public_key() -> str:
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.PEM, form).decode()
+
+
+def run_immediately(task: Callable[[], None]) -> Future[None]:
+    """Run a background task in the calling thread, because the fakes are not thread-safe."""
+    future = Future[None]()
+    future.set_result(task())
+    return future
 
 
 @dataclass
@@ -159,6 +167,7 @@ class FakeStack(FakeCloudFormation):
             find_published_releases=lambda _: self.published,
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
+            run_in_background=run_immediately,
         )
 
     def check_urls_reachable(self, urls: Iterable[str]) -> None:

@@ -465,6 +465,10 @@ class SnapshotStore(ObjectStore):
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         return self._presign(bucket, key)
 
+    def presign_put(self, key: str) -> str:
+        """Return a presigned upload URL for this key. The URL is valid for ``PRESIGNED_URL_SECONDS``."""
+        return self._presign(self._name, key, "put_object")
+
     def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
         """Download the user's ``BaseUserData`` document from ``s3://bucket/key``, reading at most ``max_bytes``.
 

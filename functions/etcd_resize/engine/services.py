@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
@@ -24,6 +25,14 @@ from etcd_resize.model.specs import ArchiveChecksums
 
 Attributes: TypeAlias = dict[str, str]
 """The attributes of a custom resource, or the result of a maintenance action."""
+
+
+def run_in_thread(task: Callable[[], None]) -> Future[None]:
+    """Start a task in a new thread, and return its future without waiting for it."""
+    pool = ThreadPoolExecutor(max_workers=1)
+    future = pool.submit(task)
+    pool.shutdown(wait=False)
+    return future
 
 
 @dataclass(frozen=True)
@@ -46,6 +55,8 @@ class Services:
     """Returns the content of an internet URL if its SHA-256 is in the list. Raises OSError or ValueError."""
     open_copy_bucket: Callable[[str], CopyBucket] = CopyBucket
     """Returns the bucket with this name, which is in another region or account."""
+    run_in_background: Callable[[Callable[[], None]], Future[None]] = run_in_thread
+    """Starts a task that must not delay the event."""
 
 
 RESPONSE_RESERVE_SECONDS = 15.0

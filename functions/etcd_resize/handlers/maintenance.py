@@ -1,6 +1,7 @@
 """Implement the Lambda function ``ClusterMaintenance``.
 
-It takes snapshots and defragments the members, on a schedule or on demand, and it manages etcd's users.
+It takes snapshots and defragments the members, on a schedule or on demand. It also manages etcd's users, and
+makes instances upload their logs.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.services import Attributes, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.maintenance import authentication, offsite_copies
+from etcd_resize.maintenance import authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, defragment_all
+from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
 from etcd_resize.model.plan import TakeSnapshot
 from etcd_resize.planning import housekeeping
 
@@ -33,8 +35,11 @@ def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[s
     """
     arguments: Mapping[str, Any] = event if isinstance(event, Mapping) else {}
     action = arguments.get("action")
+    if action == UPLOAD_LOG_ACTION:  # This action must not depend on a connection to etcd.
+        return member_logs.upload_requested_logs(stack, arguments)
     if not isinstance(action, str) or action not in ACTIONS:
-        raise InvalidRequest(f'the event must be {{"action": …}} with one of {", ".join(ACTIONS)}')
+        names = ", ".join((*ACTIONS, UPLOAD_LOG_ACTION))
+        raise InvalidRequest(f'the event must be {{"action": …}} with one of {names}')
     state = stack.reload()
     if not state.has_data:
         return {"Nothing": "the cluster is not complete yet"}

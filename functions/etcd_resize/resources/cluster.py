@@ -21,6 +21,7 @@ from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.member_logs import LogSaver
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
     revoke_certificates_of_removed_members,
@@ -385,11 +386,18 @@ class ClusterReconciler:
         # A new cluster has no other endpoint.
         bootstrap_endpoints = (desired.identity.client_url for desired in self._desired_members[:1])
         gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
-        loop = self.executor.create_loop(gateway)
+        loop, log_saver = self.executor.create_loop(gateway), LogSaver(self._stack, self._desired_members)
+
+        def observe_and_save_logs() -> ObservedState:
+            observed = self._observe_cluster_and_instances(gateway)
+            if observed.view:
+                log_saver.start_due_uploads(observed.view)
+            return observed
+
         try:
             observed = self.executor.run_loop_until_done_or_out_of_time(
                 loop,
-                lambda: self._observe_cluster_and_instances(gateway),
+                observe_and_save_logs,
                 lambda observed, progress: resize.plan_reconciliation(
                     self._build_desired_state(timeout), observed, progress
                 ),
@@ -404,6 +412,7 @@ class ClusterReconciler:
             revoke_certificates_of_removed_members(self._stack, gateway, observed.view)
             self._record_reconciliation(observed.view)
         self.executor.wait_until_unprotected(loop.progress.unprotected)
+        log_saver.wait_briefly()
 
     def _build_desired_state(self, timeout: float) -> DesiredState:
         """Build the planner's description of the goal from the desired members, the settings and the stored state."""

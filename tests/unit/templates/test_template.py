@@ -236,7 +236,7 @@ def test_bucket_is_encrypted_versioned_private_and_retained() -> None:
 def test_snapshots_expire_after_retention_except_last_snapshot() -> None:
     rules = TEMPLATE["Resources"]["Snapshots"]["Properties"]["LifecycleConfiguration"]["Rules"]
     expiring = [rule for rule in rules if "ExpirationInDays" in rule]
-    (rule,) = [rule for rule in expiring if "snapshots" in rule["Prefix"]["Fn::Sub"]]
+    (rule,) = [rule for rule in expiring if "snapshots" in str(rule["Prefix"])]
     # This prefix excludes the last snapshot, whose name begins with "last".
     assert rule["Prefix"] == {"Fn::Sub": "${ClusterName}/snapshots/2"}
     assert rule["ExpirationInDays"] == {"Ref": "SnapshotRetentionDays"}

@@ -1,0 +1,171 @@
+"""Implement ``etcd-resize logs MEMBER``, which prints a member's etcd log.
+
+The instance uploads its log to the stack's bucket, and this module downloads it with the user's permissions. The
+lines of the log go to stdout, and everything else to stderr.
+"""
+
+from __future__ import annotations
+
+import gzip
+import math
+import sys
+import zlib
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize.aws import get_error_code, paginate
+from etcd_resize.model import log_keys
+from etcd_resize.model.log_keys import StoredLog
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.formatting import escape_control_characters
+
+MEMBER_LOGS_OUTPUT = "MemberLogs"
+"""The output that only those stacks have whose functions can fetch the logs of members."""
+MAX_LOG_BYTES = 32 * 1024 * 1024
+"""The size above which a decompressed log is rejected. An agent sends much less."""
+
+
+def print_member_log(account: Account, stack: Stack, member: str, hours: float) -> None:
+    """Print what the member's etcd has logged in the last ``hours``, oldest first.
+
+    If the member was replaced within that time, the saved log of its previous instance comes first. Raise
+    CommandError if the member does not exist, or if one of its instances cannot send its log.
+    """
+    response = _request_log_upload(account, stack, member, hours)
+    uploads, saved_logs = response["Logs"], _list_saved_logs(account, stack, member)
+    if not uploads and not saved_logs:
+        raise CommandError(f"there is no member {member}: the members are {', '.join(response['Members'])}")
+    since = datetime.now(UTC) - timedelta(hours=min(hours, log_keys.MAX_LOG_HOURS))
+    live_instances = {upload["Instance"] for upload in uploads if "Key" in upload}
+    for log in saved_logs:
+        if log.uploaded_at >= since and log.instance not in live_instances:
+            _print_log(_describe_saved_log(member, log), _download_log(account, stack, log.key), since)
+    for upload in uploads:
+        if "Key" in upload:
+            # The instance selects whole hours by its own clock. That clock may be wrong, so its choice is trusted
+            # unless the user has asked for a part of an hour.
+            cutoff = None if hours == int(hours) else since
+            lines = _download_log(account, stack, upload["Key"])
+            _print_log(f"{member} on {upload['Instance']}", lines, cutoff)
+    if saved_logs:
+        print(
+            f"etcd-resize logs {member} --saved prints the whole logs of earlier instances.", file=sys.stderr
+        )
+    if errors := [upload["Error"] for upload in uploads if "Error" in upload]:
+        raise CommandError("\n".join(map(escape_control_characters, errors)))
+    if not uploads:
+        print(f"{member} is no longer a member.", file=sys.stderr)
+
+
+def print_saved_logs(account: Account, stack: Stack, member: str) -> None:
+    """Print the logs that were saved before unhealthy instances of the member were replaced, oldest first.
+
+    Raise CommandError if there is none.
+    """
+    saved_logs = _list_saved_logs(account, stack, member)
+    if not saved_logs:
+        _require_member_log_support(stack)
+        raise CommandError(
+            f"there is no saved log of {member}. The stack saves one if it replaces a member that is not healthy, and"
+            " whose instance still answers. If that has failed, etcd-resize logs says why"
+        )
+    for log in saved_logs:
+        _print_log(_describe_saved_log(member, log), _download_log(account, stack, log.key), None)
+
+
+def _request_log_upload(account: Account, stack: Stack, member: str, hours: float) -> dict[str, Any]:
+    """Make the member's instances upload their logs, and return the response of the maintenance function."""
+    if not 0 < hours < math.inf:
+        raise CommandError("--hours must be a number greater than 0, like 24 or 0.5")
+    _require_member_log_support(stack)
+    event = {"action": log_keys.UPLOAD_LOG_ACTION, "member": member, "hours": hours}
+    with Console(stderr=True).status(f"fetching the log of {member}"):
+        response = invoke_function_or_require_upgrade(account, stack, "upkeep", event)
+    if "Refused" in response:
+        raise CommandError(response["Refused"])
+    return response
+
+
+def _require_member_log_support(stack: Stack) -> None:
+    """Raise CommandError unless the stack's functions can fetch the logs of members.
+
+    The functions are not simply tried, because the error of an earlier release would fire an alarm.
+    """
+    stack.get_output(
+        "SnapshotsBucket"
+    )  # This explains what to do about a stack whose creation has not finished.
+    if MEMBER_LOGS_OUTPUT not in stack.outputs:
+        raise CommandError(
+            "this stack runs an earlier release, which cannot fetch the logs of members: log in to the instance"
+            " (docs/lost-quorum.md#log-in-to-an-instance). For the future, run etcd-resize deploy, and then"
+            " etcd-resize replace --all"
+        )
+
+
+def _list_saved_logs(account: Account, stack: Stack, member: str) -> list[StoredLog]:
+    """Return the newest saved log of each of the member's instances, oldest first."""
+    prefix = log_keys.format_member_prefix(log_keys.SAVED_LOG_FOLDER, stack.cluster_name, member)
+    bucket = stack.get_output("SnapshotsBucket")
+    objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+    logs = filter(None, map(log_keys.parse_log_key, sorted(entry["Key"] for entry in objects)))
+    return sorted({log.instance: log for log in logs}.values(), key=lambda log: log.uploaded_at)
+
+
+def _describe_saved_log(member: str, log: StoredLog) -> str:
+    return f"{member} on {log.instance}, saved at {log.uploaded_at.astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+def _download_log(account: Account, stack: Stack, key: str) -> list[str]:
+    """Download and decompress a log, and return its lines. Raise CommandError if it is unreadable or damaged."""
+    bucket = stack.get_output("SnapshotsBucket")
+    uri = f"s3://{bucket}/{key}"
+    try:
+        with gzip.open(account.client("s3").get_object(Bucket=bucket, Key=key)["Body"]) as file:
+            data = file.read(MAX_LOG_BYTES + 1)
+    except ClientError as error:
+        if get_error_code(error) != "AccessDenied":
+            raise
+        raise CommandError(f"cannot read {uri}: you need the permission s3:GetObject for it") from error
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise CommandError(f"the log {uri} is damaged: {error}") from error
+    if len(data) > MAX_LOG_BYTES:
+        raise CommandError(f"the log {uri} is larger than any that an instance sends, so it is not printed")
+    text = data.decode(errors="backslashreplace").removesuffix("\n")
+    return text.split("\n") if text else []
+
+
+def _print_log(title: str, lines: Sequence[str], since: datetime | None) -> None:
+    """Print a title to stderr, and the lines from the time ``since`` on to stdout, without control characters."""
+    recent_lines = drop_lines_before(lines, since) if since else lines
+    print(f"{title}:" if recent_lines else f"{title}: nothing was logged in this period.", file=sys.stderr)
+    for line in recent_lines:
+        print(escape_control_characters(line))
+    sys.stdout.flush()  # Keep the titles and the lines in order if both streams go to the same file.
+
+
+def drop_lines_before(lines: Sequence[str], since: datetime) -> Sequence[str]:
+    """Return the lines from the first one whose timestamp is not before ``since``.
+
+    A line without a timestamp continues the previous message. If the whole log is recent, all lines are returned,
+    because the first one may be the agent's note that earlier lines are missing.
+    """
+    timestamps = [_parse_timestamp(line) for line in lines]
+    if next(filter(None, timestamps), since) >= since:
+        return lines
+    recent = (index for index, timestamp in enumerate(timestamps) if timestamp and timestamp >= since)
+    return lines[next(recent, len(lines)) :]
+
+
+def _parse_timestamp(line: str) -> datetime | None:
+    """Return the time with which a line of ``journalctl -o short-iso`` begins, or None if it has none."""
+    try:
+        timestamp = datetime.fromisoformat(line.partition(" ")[0])
+    except ValueError:
+        return None
+    return timestamp if timestamp.tzinfo else None

@@ -1,0 +1,159 @@
+"""Make instances upload their etcd logs to the stack's bucket, on request or before an unhealthy member leaves.
+
+Only the instance's agent is involved, so this works without a quorum and while etcd is down. A log can contain the
+names of keys. It therefore goes from the instance to S3 over HTTPS, and never passes through a Lambda function.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import secrets
+from collections.abc import Collection, Mapping
+from concurrent import futures
+from typing import Any
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
+from etcd_resize.model import log_keys
+from etcd_resize.model.membership import ClusterView, Credentials, DesiredMember
+from etcd_resize.model.specs import UNREACHABLE
+from etcd_resize.planning.member_logs import select_members_whose_log_to_save
+
+SAVED_LOG_HOURS = 7 * 24
+"""How far back a saved log reaches. The agent also limits its size."""
+SAVE_ATTEMPTS = 2
+"""How often an upload is attempted. The first request can expire while Lambda starts another proxy function."""
+SAVE_GRACE_SECONDS = 2.0
+"""How long a finished change waits for uploads. An upload that has begun continues without the waiting function."""
+
+logger = logging.getLogger(__name__)
+
+
+def upload_requested_logs(stack: Stack, event: Mapping[str, Any]) -> dict[str, Any]:
+    """Upload the log of each instance of the member that the event names, and return where the logs are.
+
+    The event has the keys "member" and "hours". A member has two instances while it is being replaced. The result
+    lists the stack's members under "Members", and one entry for each instance under "Logs". An entry has either a
+    "Key" or an "Error". A failed upload is not raised, because that would fire an alarm.
+    """
+    hours = event.get("hours", 1)
+    if not isinstance(hours, int | float) or not 0 < hours < math.inf:
+        return {"Refused": "the number of hours must be greater than 0"}
+    whole_hours = min(math.ceil(hours), log_keys.MAX_LOG_HOURS)
+    try:
+        members = [managed.desired for managed in stack.reload().members]
+    except Refused as reason:
+        return {"Refused": reason.full_message}
+    return {
+        "Members": sorted({member.name for member in members}),
+        "Logs": [
+            {"Instance": member.instance, **_try_upload_requested_log(stack, member, whole_hours)}
+            for member in members
+            if member.name == event.get("member")
+        ],
+    }
+
+
+def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -> dict[str, str]:
+    """Upload the log of one instance, and return its S3 key under "Key", or the reason for a failure under "Error"."""
+    try:
+        _check_agent_can_upload_log(stack, member)
+        key, url = _presign_log_upload(stack, log_keys.REQUESTED_LOG_FOLDER, member)
+        stack.services.proxy.upload_log(member.identity, url, hours, _read_function_credentials(stack))
+    except EtcdResizeError as error:
+        if isinstance(error, Retryable) and not isinstance(error, Unreached) and not error.problem.remedy:
+            return {
+                "Error": f"{error.full_message}. If S3 has denied the upload, run etcd-resize role, and allow"
+                f" s3:PutObject on {log_keys.LOG_FOLDER}/* in the policy of the S3 endpoint"
+            }
+        return {"Error": error.full_message}
+    return {"Key": key}
+
+
+def _check_agent_can_upload_log(stack: Stack, member: DesiredMember) -> None:
+    """Raise Refused, with the alternatives that the user has, if the instance's agent cannot upload its log."""
+    status = stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
+    label = f"the instance {member.instance} of {member.name}"
+    if not status.is_known:
+        symptom = (
+            "does not answer" if status.state == UNREACHABLE else "gives an answer that is not understood"
+        )
+        raise Refused(
+            f"{label} {symptom}, so its log cannot be read",
+            "etcd-resize status shows whether it runs, and aws ec2 get-console-output --latest --instance-id"
+            f" {member.instance} shows its console",
+        )
+    if not status.supports_log_upload:
+        raise Refused(
+            f"{label} was launched by an earlier release, whose agent cannot send its log",
+            "log in to read it (docs/lost-quorum.md#log-in-to-an-instance). Instances that etcd-resize replace"
+            " launches can send theirs",
+        )
+
+
+def _presign_log_upload(stack: Stack, folder: str, member: DesiredMember) -> tuple[str, str]:
+    """Return a new S3 key for the member's log, and the presigned URL with which its instance uploads the log."""
+    key = log_keys.format_log_key(folder, member, stack.services.clock.time(), secrets.token_hex(4))
+    return key, stack.services.snapshots.presign_put(key)
+
+
+def _read_function_credentials(stack: Stack) -> Credentials | None:
+    """Return the functions' credentials, whose key signs the upload command, or None without TLS."""
+    return stack.authority.ensure_function_credentials(renew=False) if stack.authority else None
+
+
+class LogSaver:
+    """Saves the logs of the unhealthy members that leave during one change of the cluster.
+
+    The uploads run in the background, and their failures are only logged. So they neither block the change nor
+    delay it by more than ``SAVE_GRACE_SECONDS``.
+    """
+
+    def __init__(self, stack: Stack, desired_members: Collection[DesiredMember]) -> None:
+        self._stack, self._desired_members = stack, desired_members
+        self._is_first_view = True
+        self._attempted: set[DesiredMember] = set()
+        self._uploads: list[futures.Future[None]] = []
+
+    def start_due_uploads(self, view: ClusterView) -> None:
+        """Start to save the log of each leaving member that this view shows as unhealthy, at most once for each."""
+        members = select_members_whose_log_to_save(
+            [managed.desired for managed in self._stack.state.members],
+            self._desired_members,
+            view,
+            is_first_view=self._is_first_view,
+        )
+        self._is_first_view = False
+        for member in members:
+            if member in self._attempted:
+                continue
+            self._attempted.add(member)
+            try:
+                self._start_upload(member)
+            except Exception:  # Not even a defect may keep a dead member from being replaced.
+                logger.exception("cannot save the log of %s", member.name)
+
+    def wait_briefly(self) -> None:
+        """Wait until all uploads have finished, or until ``SAVE_GRACE_SECONDS`` have passed."""
+        futures.wait(self._uploads, SAVE_GRACE_SECONDS)
+
+    def _start_upload(self, member: DesiredMember) -> None:
+        """Start the upload of one member's log in the background."""
+        # The bucket is used only in this thread, because its store remembers the versions that it has read.
+        key, url = _presign_log_upload(self._stack, log_keys.SAVED_LOG_FOLDER, member)
+        credentials = _read_function_credentials(self._stack)
+
+        def upload_log() -> None:
+            for _ in range(SAVE_ATTEMPTS):
+                try:
+                    self._stack.services.proxy.upload_log(member.identity, url, SAVED_LOG_HOURS, credentials)
+                except EtcdResizeError as error:
+                    logger.warning("cannot save the log of %s: %s", member.name, error)
+                    if not isinstance(error, Retryable):
+                        return
+                else:
+                    logger.info("saved the log of %s as %s", member.name, key)
+                    return
+
+        self._uploads.append(self._stack.services.run_in_background(upload_log))
