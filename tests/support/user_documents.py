@@ -29,6 +29,13 @@ write_files:
 #cloud-config
 cloud_final_modules: [[scripts-user, always]]
 """,
+    "a note for people": "Ask the database team before you change this.\n",
+    "a second etcd on other ports": """\
+#!/bin/sh
+cd /etc/systemd/system && mkdir -p multi-user.target.wants
+printf '[Service]\\nExecStart=/opt/other/etcd --listen-client-urls http://0.0.0.0:23790\\n' >other.service
+ln -s ../other.service multi-user.target.wants
+""",
     "nothing but a comment": "#cloud-config\n# nothing yet\n",
 }
 """The documents with which an instance still becomes a member."""
@@ -52,6 +59,16 @@ REJECTED_DOCUMENTS = {
     "a unit that conflicts with etcd": (
         "#!/bin/sh\nprintf '[Unit]\\nConflicts=other.service etcd.service\\n' >/etc/systemd/system/store.service\n",
         "/etc/systemd/system/store.service has Conflicts=etcd.service, so its start would stop the member",
+    ),
+    "a second etcd from the next boot on": (
+        """\
+#!/bin/sh
+cd /etc/systemd/system && mkdir -p multi-user.target.wants
+echo ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 >/etc/default/second
+printf '[Service]\\nEnvironmentFile=-/etc/default/second\\nExecStart=/usr/local/bin/etcd\\n' >second.service
+ln -s ../second.service multi-user.target.wants
+""",
+        "second.service starts a second etcd on port 2379 at the next boot: remove that unit",
     ),
     "a small volume": (
         "#cloud-config\nmounts: [[tmpfs, /var/lib/etcd, tmpfs, size=300m]]\n",

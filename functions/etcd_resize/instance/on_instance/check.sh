@@ -10,6 +10,7 @@ cd "${0%/*}" || exit 1
 
 MIN_FREE_MEGABYTES=500
 MAX_QUOTE_LENGTH=200
+NOTE_TYPES='text/plain|text/markdown|text/html'
 WRAPPER_DROP_IN=/etc/systemd/system/$UNIT.d/97-etcd-resize.conf
 # Each line has the pattern of an option that is not allowed, and the reason.
 REFUSED_OPTIONS_FILE=refused
@@ -101,6 +102,33 @@ check_conflicting_units() {
     done
 }
 
+# Print the settings of an enabled unit, with those of its drop-ins and of the files of variables that they name.
+read_unit_settings() {
+    local settings
+    settings=$(read_settings "$1" "/etc/systemd/system/${1##*/}.d/"*.conf)
+    printf '%s\n' "$settings"
+    printf '%s\n' "$settings" | sed -n 's/^EnvironmentFile=-\{0,1\}//p' | while read -r file; do
+        read_settings "$file"
+    done
+}
+
+# Check for a second etcd that does not run yet, but would take one of the member's ports at the next boot.
+check_enabled_etcd_units() {
+    local addresses file settings port
+    addresses="0\.0\.0\.0|\[::\]|$ADDRESS"
+    for file in /etc/systemd/system/*.wants/*.service /etc/systemd/system/*.requires/*.service; do
+        [ "${file##*/}" != "$UNIT" ] || continue
+        settings=$(read_unit_settings "$file")
+        printf '%s\n' "$settings" | grep -qE '^ExecStart=[-+!:]*([^ ]*/)?etcd( |$)' || continue
+        for port in "$CLIENT_PORT" "$PEER_PORT"; do
+            if printf '%s\n' "$settings" | grep -qiE "listen[a-z_-]*[= ]+([^ ]*[/\"'])?($addresses):$port\>"; then
+                report "${file##*/} starts a second etcd on port $port at the next boot: remove that unit"
+                break
+            fi
+        done
+    done
+}
+
 get_free_megabytes() {
     df -Pm "$1" 2>/dev/null | awk 'NR == 2 { print $4 }'
 }
@@ -133,12 +161,13 @@ check_ports() {
     [ -z "$users" ] || report "$users, which the member needs: remove that program"
 }
 
-# Check for parts of the user's document that cloud-init has skipped with a mere warning.
+# Check for parts of the user's document that cloud-init has skipped with a mere warning. A part of plain text is a
+# note for people, so nothing is lost if it is skipped.
 check_cloud_init_log() {
     local warning
     warning=$(grep -hsE 'WARNING.*(Failed loading yaml|Unhandled (non-multipart|unknown content-type)|Failed at merging)' \
-        /var/log/cloud-init.log | grep -v 'empty cloud config' | sed 's/.*WARNING[]: ]*//' | head -n 1 |
-        cut -c "1-$MAX_QUOTE_LENGTH")
+        /var/log/cloud-init.log | grep -vE "empty cloud config|content-type \(($NOTE_TYPES)\)" |
+        sed 's/.*WARNING[]: ]*//' | head -n 1 | cut -c "1-$MAX_QUOTE_LENGTH")
     [ -z "$warning" ] || report "cloud-init cannot use a part of BaseUserData: $warning"
 }
 
@@ -152,6 +181,7 @@ unread_files=$(list_unread_config_files)
 check_refused_options
 [ -z "$NEW" ] || check_lost_options
 [ -z "$NEW" ] || check_conflicting_units
+[ -z "$NEW" ] || check_enabled_etcd_units
 check_free_space
 [ -z "$NEW" ] || check_data_volume
 check_ports
