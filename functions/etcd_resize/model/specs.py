@@ -64,6 +64,14 @@ UNKNOWN = "unknown"
 """The state of an instance that responds, but whose response is incomplete or not understood."""
 LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
 """The versions of the agent's protocol (docs/agent-protocol.md). Agents up to release 0.6 speak the first."""
+_OPTION_ERROR_PREFIXES = (
+    "flag ",
+    "bad flag syntax",
+    "invalid value ",
+    "invalid boolean value ",
+    "failed to verify flags",
+)
+"""The beginnings of the messages with which etcd rejects its command line."""
 RUNNING_SCRIPTS_MESSAGE = "running scripts"
 """The message of an instance that has installed etcd, but is still running the user's scripts."""
 
@@ -184,6 +192,11 @@ class InstanceStatus:
         In that situation, etcd logs that the cluster has fewer members than it expects.
         """
         return "member count is unequal" in self.last_message and not self.joined
+
+    @property
+    def rejects_its_options(self) -> bool:
+        """Return whether the instance's etcd has exited because of its flags, before it contacted any member."""
+        return (self.fatal_error or "").startswith(_OPTION_ERROR_PREFIXES)
 
 
 TERMINATED = "terminated"

@@ -397,6 +397,9 @@ def _plan_add_learner(
     remedy = (
         f"if its connections fail, open port 2380 between all members. Otherwise, {_CHECK_OPTIONS_REMEDY}"
     )
+    if status.rejects_its_options:
+        reason = f"the etcd of {name} rejects its options: {status.fatal_error}"
+        remedy = "correct the options of etcd in BaseUserData"
     return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=remedy),)
 
 

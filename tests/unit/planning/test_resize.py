@@ -174,6 +174,10 @@ def test_learner_is_added_only_after_its_etcd_reaches_cluster() -> None:
     assert plan_steps(goal, build_healthy_view(1), progress) == [
         "wait: m9 cannot reach the other members: its etcd has logged nothing"
     ]
+    unknown_flag = replace(READY_STATUS, fatal_error="flag provided but not defined: -enable-v2")
+    assert plan_steps(goal, build_healthy_view(1), progress, unknown_flag) == [
+        "wait: the etcd of m9 rejects its options: flag provided but not defined: -enable-v2"
+    ]
     assert (
         plan_steps(goal, build_healthy_view(1), progress, AWAITING_ADD_STATUS)[0]
         == "add http://10.0.0.9:2380 as a learner"
