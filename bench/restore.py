@@ -31,12 +31,15 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
+from playground.server.forked_process import FORK_SERVER_SCRIPT
 from tests.support.containers import is_member_healthy
 from tests.support.etcd import EtcdProcess, build_etcd_environment
 
 TIMEOUT_SECONDS = 900
 SAMPLE_SECONDS = 0.1
 LOCK_TTL_SECONDS = 300
+FUNCTION_SCRIPTS = FORK_SERVER_SCRIPT.name.encode(), b"_worker.py"
+"""The command line of a function names one of these scripts, depending on whether its process was forked."""
 MEMORY_PER_SNAPSHOT_BYTE = 7
 """The playground's S3 keeps objects in memory. A restore stores five copies of the data, and more while it uploads."""
 
@@ -155,15 +158,17 @@ def _sample_function_usage(playground: Playground) -> Iterator[FunctionUsage]:
 
 
 def _read_function_processes(parent: int) -> Iterator[tuple[int, float, int]]:
-    """Yield the ID, the CPU seconds and the anonymous bytes of each function's process below the process ``parent``."""
+    """Yield the ID, the CPU seconds and the anonymous bytes of each function's process below ``parent``."""
     for children in Path(f"/proc/{parent}/task").glob("*/children"):
         with suppress(OSError):  # The thread or the process has just exited.
             for pid in map(int, children.read_text(encoding="ascii").split()):
-                if b"_worker.py" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
+                if any(script in command_line for script in FUNCTION_SCRIPTS):
                     user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
                     resident, shared = Path(f"/proc/{pid}/statm").read_bytes().split()[1:3]
                     seconds = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
                     yield pid, seconds, (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
+                    yield from _read_function_processes(pid)
 
 
 def _delete_databases(world: World, keep: str) -> None:
