@@ -379,18 +379,22 @@ class _RecoveryProcedure:
         return False
 
     def _resume_old_cluster_and_observe(self, _: phases.ResumeOldCluster) -> None:
-        self._resume_old_cluster(self._observation.survivors)
+        self._resume_old_cluster(self._observation.survivors, expects_quorum=True)
         self._observation = self._observer.observe_and_check_recoverable(self._stack.state)
 
     def _try_resume_old_cluster(self) -> bool:
         """Undo the recovery if that is safe, and return whether it was undone."""
         survivors = self._poll_instances_and_write_heartbeat()
         if is_safe := phases.can_undo(self._stack.state, survivors):
-            self._resume_old_cluster(survivors)
+            checkpoint = self._stack.state.checkpoint
+            self._resume_old_cluster(survivors, expects_quorum=bool(checkpoint and checkpoint.had_quorum))
         return is_safe
 
-    def _resume_old_cluster(self, survivors: SurvivingMembers) -> None:
-        """Start the members that the recovery has stopped, and restore the checkpoint."""
+    def _resume_old_cluster(self, survivors: SurvivingMembers, *, expects_quorum: bool) -> None:
+        """Start the members that the recovery has stopped, and restore the checkpoint.
+
+        With ``expects_quorum``, also wait until they are healthy.
+        """
         lock = self._stack.lock
         members = phases.find_members_to_resume(lock.state, survivors)
         self._write_state_with_heartbeat(phases.enter_resuming(lock.state))
@@ -398,7 +402,8 @@ class _RecoveryProcedure:
             lock.check_held()
             self._preparation.member_data.resume_etcd(managed.desired)
         lock.write_state(phases.restore_checkpoint(lock.state))
-        self._wait_for_resumed_members(len(members))
+        if expects_quorum:
+            self._wait_for_resumed_members(len(members))
 
     def _wait_for_resumed_members(self, resumed_count: int) -> None:
         """Wait until the resumed members are healthy, or until a timeout expires.
