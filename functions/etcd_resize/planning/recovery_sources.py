@@ -23,13 +23,14 @@ STEADY_UPTIME_SECONDS = 20
 WAL_FILE_BYTES = 64_000_000
 """The size of the file that etcd allocates for its write-ahead log. Without that much space, no cluster can start."""
 _DAMAGE_PATTERN = re.compile(
-    r"panic|goroutine \d+|\.go:\d+|bbolt|invalid database|checksum error|corrupt|unexpected fault address",
+    r"panic|goroutine \d+|\.go:\d+|bbolt|invalid database|checksum error|corrupt|unexpected fault address"
+    r"|file size too small",
     re.IGNORECASE,
 )
 """Matches what etcd and etcdutl print for a damaged database. Older agents send only a line of the stack trace."""
 _HOST_PROBLEM_PATTERN = re.compile(
     r"no space left|quota exceeded|read-only file system|input/output error|permission denied|out of memory"
-    r"|cannot allocate memory|address already in use",
+    r"|cannot allocate memory|address already in use|disk is full",
     re.IGNORECASE,
 )
 """Matches the errors of the operating system, which can make etcd panic although its data is intact."""
@@ -180,7 +181,7 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
     raise Refused(
         f"the disks of {', '.join(names)} are full or read-only, so no cluster can start there, although their data"
         " may be intact",
-        f"log in (docs/lost-quorum.md#log-in-to-an-instance) and free some space, or enlarge the volumes."
+        "make room as docs/operations.md#disk-full says, and etcd starts by itself."
         f" To discard"
         f" their data, and continue from a snapshot on new instances, run {REPAIR_COMMAND} --give-up"
         f" {','.join(sorted({*give_up, *names}))}",

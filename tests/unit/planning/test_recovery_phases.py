@@ -172,6 +172,8 @@ def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_wr
         ("cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d", True),
         ("panic: write /var/lib/etcd/default/draft/db: no space left on device", False),
         ("cannot restore a.db: curl: (28) Connection timed out", False),
+        ("cannot restore data: Error: file size too small 100", True),
+        ("cannot restore data: the disk is full or read-only", False),
         ("", False),
     ],
 )
