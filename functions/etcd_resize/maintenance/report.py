@@ -151,8 +151,14 @@ class Observations:
 
     @property
     def causes(self) -> list[Problem]:
-        """Return why the stack's members are not healthy. The list is empty if their health is unknown."""
-        return [*find_causes(self.evidence, self.links)] if self.view or self.no_member_responds else []
+        """Return why the stack's members are not healthy."""
+        members = self.evidence
+        if not (self.view or self.no_member_responds):
+            # Something answers, but is of no use. Only an agent can tell that its own etcd is down.
+            members = [
+                member for member in members if member.status.fatal_error or member.status.port_conflict
+            ]
+        return [*find_causes(members, self.links)]
 
     @property
     def copy_age(self) -> float | None:

@@ -47,9 +47,11 @@ def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> I
     )
     for member in members:
         has_tls_problem = member.health and member.health.problem.startswith(TLS_PROBLEM_PREFIX)
-        if member.is_serving or member.status.data_lost or has_tls_problem:
+        if member.is_serving or member.status.data_lost:
             continue
-        if member.is_responding:
+        if has_tls_problem:  # The program that fails the handshake may not be the member's etcd.
+            cause = _find_cause_on_instance(member)
+        elif member.is_responding:
             cause = _explain_responding_member(member, links, leader)
         else:
             cause = (

@@ -8,6 +8,7 @@ import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.model.membership import Health
 from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import (
@@ -17,6 +18,7 @@ from etcd_resize_cli.diagnosis.findings import (
     diagnose_problems,
 )
 from etcd_resize_cli.diagnosis.summary import format_health_headline
+from tests.support import fake_etcd
 from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
 from tests.support.fake_etcd import FakeGateway
 
@@ -76,6 +78,23 @@ def test_cause_of_one_dead_member_decides_between_restart_and_replacement(
     assert text in printed
     assert suggested == command
     assert not any(guess in printed for guess in BLAMED_WITHOUT_EVIDENCE)
+
+
+def test_program_that_answers_at_a_taken_port_does_not_hide_the_cause(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.stop_etcd(2, port_conflict="etcd of other.service uses port 2379")
+    monkeypatch.setattr(fake_etcd, "DOWN", Health(serving=False, problem="TLS: the member does not use TLS"))
+    printed, command = run_status(world)
+    assert ("etcd-2: another program has taken its port" in printed, command) == (True, REPLACE)
+
+    def find_two_clusters(_: FakeGateway) -> None:
+        raise Refused("the endpoints belong to different clusters", "")
+
+    monkeypatch.setattr(FakeGateway, "observe_cluster", find_two_clusters)
+    assert [(cause.member, cause.kind) for cause in world.build_health_report().observed.causes] == [
+        ("etcd-2", "port")
+    ]
 
 
 def test_stopped_instance_is_not_called_an_unknown_cause(world: MonitoredStack) -> None:
