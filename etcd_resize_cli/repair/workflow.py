@@ -136,8 +136,8 @@ class RepairWorkflow:
     def _confirm_replacing_members_that_block_update(self, inventory: Inventory) -> str:
         """Return the comma-separated members that must be replaced so that deleted member stacks can be recreated.
 
-        No member may join while another one is unhealthy, unless the same update replaces that one. The user cannot
-        replace it first, because the stack accepts no other update while a nested stack is deleted.
+        No member may join while another one is unhealthy or lost, unless the same update replaces that one. The user
+        cannot replace it first, because the stack accepts no other update while a nested stack is deleted.
         """
         cluster = self._operations.stack.cluster_name
         deleted = {
@@ -149,13 +149,13 @@ class RepairWorkflow:
         if not report.get("has_quorum"):
             return ""
         situation = Situation(report)
-        names = ", ".join(
+        unhealthy = {
             member["name"]
             for member in situation.members
-            if situation.is_own_member(member)
-            and not member["healthy"]
-            and member["name"] not in {"", *deleted}
-        )
+            if situation.is_own_member(member) and not member["healthy"]
+        }
+        removed = findings.list_affected_members(report, "stray")
+        names = ", ".join(sorted({*unhealthy, *removed} - {"", *deleted}))
         if names:
             self._operations.print_and_confirm(
                 [f"- replace {names}, because no member can join beside an unhealthy one"]

@@ -215,6 +215,16 @@ def test_dead_member_does_not_block_the_recreation_of_another_member_stack() -> 
     assert "- replace etcd-1, because" in repair(world)
 
 
+def test_member_that_an_interrupted_repair_has_not_replaced_does_not_block_a_deleted_member_stack() -> None:
+    world = create_stack(3)
+    for number in (1, 3):
+        world.destroy(get_instance(world, number))
+    world.deleted_resources.append(build_member_stack(3))
+    operations = SimulatedOperations(world)
+    Recovery(operations).recover_quorum(operations.fetch_health_report())
+    assert "- replace etcd-1, because" in repair(world)
+
+
 def test_members_that_the_repair_starts_get_the_revocation_list() -> None:
     world = create_stack(3, Tls="on")
     serial = invoke_action(world, "add", "orders")["Serial"]
