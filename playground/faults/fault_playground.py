@@ -27,6 +27,7 @@ while read -r name action argument; do
     never) exec sleep 3600 ;;
     loop) exec timeout --signal KILL "$argument" "$etcd" ;;
     clock) {python} {clock} $$ "$argument" & ;;
+    deaf) export ETCD_LISTEN_PEER_URLS="${{ETCD_LISTEN_PEER_URLS%:*}}:2382" ;;
     full) exec unshare --mount sh -c 'mount -t tmpfs -o size=2m tmpfs "$ETCD_DATA_DIR" && exec "$0"' "$etcd" ;;
     esac
 done <"$rules"

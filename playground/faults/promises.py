@@ -66,6 +66,8 @@ PROMISES = (
     Promise("A wrong clock has no effect", ("a machine's clock", "the function's clock")),
     Promise("Changes of the members by other clients are kept", ("somebody ",)),
     Promise("A full cluster gets a larger quota, and takes writes again", ("a full cluster",)),
+    Promise("A full disk is announced and named, and loses no write", ("a disk fills up ",)),
+    Promise("A partial partition is named, and loses no write", ("a partition ",)),
     Promise("A failing EC2 costs a rollback", ("EC2 ",)),
     Promise("A failing S3 costs a rollback", ("S3 ",)),
     Promise("One update grows from one member to seven, or adds none", ("one to seven, ",)),
