@@ -288,6 +288,10 @@ bench-page: .venv/stamp ## write the figures of the last make bench into docs/be
 bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
 	@$(PY) -m bench.overview
 
+.PHONY: bench-status
+bench-status: tools ## compare etcd-resize status with the last release, and time it while three of seven members hang; 5 minutes
+	@$(PY) -m bench.status $(OPTIONS)
+
 .PHONY: bench-snapshot-check
 bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
 	@$(PY) -m bench.snapshot_check $(OPTIONS)

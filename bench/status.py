@@ -1,0 +1,130 @@
+"""Measure ``etcd-resize status`` against an earlier version, and with hanging members: ``python -m bench.status``.
+
+Each version runs its own command against its own stack, in the same playground. The samples alternate, so that other
+load on the machine affects both versions equally.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+
+from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
+from playground.client.local import Playground
+from playground.host import tools
+from playground.host.waiting import wait_until
+from playground.load.world import World
+from playground.machines import machines
+from scripts.interface.files import list_release_archives
+
+MAX_SLOWDOWN = 1.10
+"""On a healthy cluster, the command may take at most this many times as long as the earlier version."""
+MAX_SECONDS_WITH_HANGING_MEMBERS = 20.0
+HEALTHY_SIZE, LARGE_SIZE, HANGING_MEMBERS = 3, 7, 3
+WARM_UP_ROUNDS, HANGING_ROUNDS = 2, 3
+COMMAND_TIMEOUT_SECONDS = 120.0
+_START_COMMAND = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
+
+
+def extract_baseline(revision: str, folder: Path) -> None:
+    """Extract the files of a git revision into ``folder``, or those of the latest release if ``revision`` is empty."""
+    archive = list_release_archives()[-1]
+    if revision:
+        archive = folder / "baseline.tar"
+        subprocess.run(["git", "archive", "--output", archive, revision], cwd=tools.ROOT, check=True)
+    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
+
+
+def deploy_baseline(playground: Playground, folder: Path) -> World:
+    """Build the version in ``folder``, and create a stack with it."""
+    world, build = World(playground, "before"), folder / "build"
+    options = ("--template-file", str(folder / "template.yaml"), "--build-dir", str(build))
+    playground.run_command("sam", "build", *options, timeout=SAM_TIMEOUT_SECONDS)
+    parameters = {"ClusterName": world.stack, "ClusterSize": str(HEALTHY_SIZE), "StabilizationSeconds": "0"}
+    deployment = playground.deploy(world.stack, parameters, template=build / "template.yaml")
+    if not deployment.ok:
+        raise PlaygroundError(f"{world.stack} is in {deployment.status}: {deployment.reason}")
+    return world
+
+
+def time_status(world: World, source: Path, healthy_members: int) -> float:
+    """Run the command of the version in ``source``, and return its duration in seconds.
+
+    Raise PlaygroundError unless it finds the expected number of healthy members.
+    """
+    python = ("env", f"PYTHONPATH={source}:{source}/functions", sys.executable, "-P", "-c", _START_COMMAND)
+    started_at = time.monotonic()
+    printed = world.playground.run_command(
+        *python, "status", "--stack", world.stack, timeout=COMMAND_TIMEOUT_SECONDS, check=False
+    ).stdout
+    if f" {healthy_members} of " not in printed.partition("\n")[0]:
+        raise PlaygroundError(f"status does not find {healthy_members} healthy members:\n{printed}")
+    return time.monotonic() - started_at
+
+
+def compare_on_healthy_clusters(versions: Sequence[tuple[World, Path]], rounds: int) -> float:
+    """Time the earlier and the current version in turn, print the medians, and return the median of their ratios."""
+    samples = []
+    for round_number in range(WARM_UP_ROUNDS + rounds):
+        order = versions if round_number % 2 else versions[::-1]
+        seconds = {world.stack: time_status(world, source, HEALTHY_SIZE) for world, source in order}
+        samples.append([seconds[world.stack] for world, _ in versions])
+    samples = samples[WARM_UP_ROUNDS:]
+    before, after = map(median, zip(*samples, strict=True))
+    ratio = median(current / earlier for earlier, current in samples)
+    sys.stdout.write(
+        f"{HEALTHY_SIZE} healthy members: {before:.2f} s before, {after:.2f} s now;"
+        f" {ratio:.2f} times as long in the median of {rounds} rounds\n"
+    )
+    return ratio
+
+
+def measure_with_hanging_members(world: World) -> float:
+    """Grow the cluster, freeze its leader and two other members, and return the longest duration of ``status``."""
+    world.resize(LARGE_SIZE, TimeoutSeconds="300")
+    leader = world.wait_for_healthy_voters(LARGE_SIZE).leader
+    healthy = median(time_status(world, tools.ROOT, LARGE_SIZE) for _ in range(HANGING_ROUNDS))
+    leader_first = sorted(world.machines, key=lambda machine: not (leader and machine.name == leader.name))
+    for machine in leader_first[:HANGING_MEMBERS]:
+        machines.pause(machine)
+    wait_until(lambda: world.read_cluster_view().has_quorum, "the others have elected a leader")
+    longest = max(time_status(world, tools.ROOT, LARGE_SIZE - HANGING_MEMBERS) for _ in range(HANGING_ROUNDS))
+    sys.stdout.write(
+        f"{LARGE_SIZE} members: {healthy:.2f} s if all are healthy, and at most {longest:.2f} s if {HANGING_MEMBERS}"
+        f" hang; {longest / healthy:.1f} times as long\n"
+    )
+    return longest
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run both measurements, and return 1 if either misses its goal."""
+    parser = argparse.ArgumentParser(prog="python -m bench.status", description=__doc__)
+    parser.add_argument(
+        "--baseline", default="", help="a git revision to compare with, instead of the last release"
+    )
+    parser.add_argument(
+        "--rounds", type=int, default=21, help="how often each version runs on a healthy cluster"
+    )
+    options = parser.parse_args(arguments)
+    with (
+        tempfile.TemporaryDirectory() as baseline,
+        Playground(tools.ROOT / ".playground/bench-status") as playground,
+    ):
+        extract_baseline(options.baseline, Path(baseline))
+        playground.build()
+        playground.package()
+        before, after = deploy_baseline(playground, Path(baseline)), World(playground, "after")
+        after.resize(HEALTHY_SIZE, TimeoutSeconds="300")
+        ratio = compare_on_healthy_clusters([(before, Path(baseline)), (after, tools.ROOT)], options.rounds)
+        seconds = measure_with_hanging_members(after)
+    return int(ratio > MAX_SLOWDOWN or seconds > MAX_SECONDS_WITH_HANGING_MEMBERS)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
