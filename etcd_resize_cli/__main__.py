@@ -165,12 +165,13 @@ def build_parser() -> argparse.ArgumentParser:
         help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
     )
     _add_snapshot_options(command("snapshot", "take a snapshot"))
-    restore = command("restore", "restore a snapshot into the cluster, or create a new stack from it")
+    restore = command("restore", "restore a snapshot or some of its keys, or create a new stack from it")
     restore.add_argument(
         "snapshot",
         metavar="SNAPSHOT",
         help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
     )
+    _add_prefix_restore_options(restore)
     _add_client_actions(command("client", "give each application its own certificate"), common)
     _add_user_actions(command("user", "give each database its own user in etcd"), common)
     command("defragment", "defragment the database of each member")
@@ -289,6 +290,18 @@ def _add_snapshot_options(snapshot: argparse.ArgumentParser) -> None:
     """Add the options of ``etcd-resize snapshot``."""
     snapshot.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
     snapshot.add_argument("--check", action="store_true", help="also verify the snapshot with a test restore")
+
+
+def _add_prefix_restore_options(restore: argparse.ArgumentParser) -> None:
+    """Add the options with which ``etcd-resize restore`` restores only some keys."""
+    restore.add_argument(
+        "--prefix",
+        action="append",  # A repeated option is an error, instead of silently replacing the first one.
+        help="only write the missing keys under this prefix, like /config/orders/, while etcd keeps running",
+    )
+    restore.add_argument(
+        "--overwrite", action="store_true", help="with --prefix, also reset the keys whose values differ"
+    )
 
 
 def _add_list_options(list_parser: argparse.ArgumentParser) -> None:

@@ -68,6 +68,7 @@ from etcd_resize_cli.repair import (
     client_advice,
     last_snapshot,
     lease_preview,
+    prefix_restore,
     snapshot_copies,
 )
 from etcd_resize_cli.repair.operations import StackOperations
@@ -413,7 +414,13 @@ def client(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def restore(account: Account, name: str, arguments: Namespace) -> int:
-    """Restore a snapshot into the existing stack, or create a new stack from the snapshot."""
+    """Restore a snapshot into the existing stack, or create a new stack from the snapshot.
+
+    With ``--prefix``, only some keys are restored, and the cluster keeps running.
+    """
+    if arguments.prefix is not None or arguments.overwrite:
+        prefix_restore.restore_prefix(account, name, arguments, _create_console())
+        return 0
     if (stack := find_stack(account, name)) and stack.was_created:
         snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
         if arguments.words:

@@ -190,6 +190,25 @@ class KubernetesStack:
             self.world.restart(number)
             self.world.wait_for_healthy_voters(3)
 
+    def restore_deleted_configmap(self) -> None:
+        """Restore the key of a deleted ConfigMap, and assert that kube-apiserver serves it without a restart."""
+        configmap = {"metadata": {"name": "orders"}, "data": {"currency": "EUR"}}
+        created = self.server.call_api("POST", kubernetes.CONFIGMAPS_PATH, configmap)
+        path = f"{kubernetes.CONFIGMAPS_PATH}/orders"
+        (snapshot,) = self.desk.run_commands(["etcd-resize snapshot"]).split()
+        self.server.call_api("DELETE", path)
+        assert self.server.call_api("GET", path)["reason"] == "NotFound"
+        with self.assert_nothing_lost("restore --prefix") as traffic:
+            self.desk.run_commands(
+                [f"etcd-resize restore {snapshot} --prefix {kubernetes.CONFIGMAPS_KEY_PREFIX} --yes"]
+            )
+        assert (traffic.failed, traffic.watched_counts["orders"]) == ([], 1)
+        restored = self.server.call_api("GET", path)
+        assert (restored["data"], restored["metadata"]["uid"]) == (
+            created["data"],
+            created["metadata"]["uid"],
+        )
+
     def restore_snapshot(self) -> None:
         """Restore a snapshot, and assert that Kubernetes forgets exactly the discarded writes without a restart."""
         self.registry.tear_down()  # A restore revokes short leases.
@@ -231,6 +250,7 @@ def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: 
     patroni = cluster.enable_auth_and_start_patroni()
     cluster.run_changes("defragment")
     cluster.run_changes("replace --all")
+    cluster.restore_deleted_configmap()
     cluster.kill_and_restart_leader()
     patroni.wait_for_renewal()
     patroni.assert_still_writing()

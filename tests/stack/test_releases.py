@@ -224,6 +224,9 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
         assert "Its functions cannot revoke leases" in desk.run_commands([f"{restore} --dry-run"])
     if FIRST_RELEASE < release.number < "0.6":
         assert "this stack runs an earlier release" in desk.run_commands(["! etcd-resize client add orders"])
+    if release.number in {"0.5.0", "0.6.0"}:
+        assert "this stack runs an earlier release" in desk.run_commands([f"! {restore} --prefix k --yes"])
+        assert read_test_keys(world) == {b"k/lock", b"kept"}  # A full restore would have revoked the lock.
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
     if release.number != FIRST_RELEASE:
         # Before 0.6, an instance does not accept a revocation list from the function.

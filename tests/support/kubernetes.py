@@ -147,6 +147,12 @@ class ApiServer:
         """Return how often etcd has told one of the server's watches that its start revision was compacted."""
         return self.log.count("watch chan error: etcdserver: mvcc: required revision has been compacted")
 
+    def call_api(self, method: str, path: str, body: object = None) -> dict[str, Any]:
+        """Send one request, and return the object in the response, which is a ``Status`` after a failure."""
+        with closing(self.connect()) as connection:
+            response: dict[str, Any] = json.load(send_request(connection, path, body, method))
+        return response
+
     def read_stored_names(self) -> set[str]:
         """Return the names of the ConfigMaps in etcd, read by etcdctl with the certificates of kube-apiserver."""
         server_flags = dict(flag.removeprefix("--etcd-").split("=", 1) for flag in self._flags)
@@ -168,9 +174,13 @@ class ApiServer:
         return {key.removeprefix(CONFIGMAPS_KEY_PREFIX) for key in keys}
 
 
-def send_request(connection: HTTPSConnection, path: str, body: object = None) -> HTTPResponse:
+def send_request(
+    connection: HTTPSConnection, path: str, body: object = None, method: str = ""
+) -> HTTPResponse:
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-    connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
+    connection.request(
+        method or ("POST" if body else "GET"), path, json.dumps(body) if body else None, headers
+    )
     return connection.getresponse()
 
 

@@ -1,6 +1,6 @@
 """Call etcd's API, and probe all endpoints in parallel. This module makes no decisions.
 
-This is the only module that imports etcd3 and grpc, and only the proxy function in the VPC uses it.
+Only this module and ``key_values`` import etcd3 and grpc, and only the proxy function in the VPC uses them.
 """
 
 from __future__ import annotations
@@ -160,7 +160,11 @@ PROBE_TIMEOUT_SECONDS = 1.5
 _PROBE_KEY = "health"
 """The key that ``etcdctl endpoint health`` reads. It does not have to exist."""
 
+MAX_RESPONSE_BYTES = 16 * 1024**2
+"""The size limit of a response. gRPC's default of 4 MiB is below the largest value that MaxRequestBytes allows."""
+
 _CHANNEL_OPTIONS = (
+    ("grpc.max_receive_message_length", MAX_RESPONSE_BYTES),
     # An instance that has just booted must be noticed at once, and not after gRPC's default backoff of up to 120
     # seconds.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -584,6 +588,10 @@ class EtcdClient:
 
         values = self._call_on_voter("search the keys", search)
         return {b64encode(key).decode(): b64encode(value).decode() for key, value in values.items()}
+
+    def call_kv_service(self, action: str, call: Callable[[Any], _T]) -> _T:
+        """Pass the gRPC stub of a healthy voter's KV service to ``call``, and return the result."""
+        return self._call_on_voter(action, lambda voter: call(voter.client.kvstub))
 
     def asks_for_users(self) -> bool:
         """Return whether authentication is enabled in etcd."""

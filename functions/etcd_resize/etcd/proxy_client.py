@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
@@ -249,6 +250,18 @@ class Gateway:
         """Return the keys ``<prefix>/<name>`` and their values, for each prefix that has a key for every name."""
         values = self._call_operation_and_retry_with_new_password("read_sibling_keys", names=[*names])
         return {b64decode(key): b64decode(value) for key, value in values.items()}
+
+    def read_key_page(self, start: bytes, end: bytes) -> KeyPage:
+        """Read the first keys of a range, without their values. The range includes its start and excludes its end."""
+        page = self._call_operation_and_retry_with_new_password(
+            "read_key_page", start=encode_key(start), end=encode_key(end)
+        )
+        keys = {decode_key(key): LiveKey(*fields) for key, *fields in page["keys"]}
+        return KeyPage(keys, decode_key(page["next_key"]), page["revision"])
+
+    def write_batch(self, url: str, sha256: str) -> RejectedWrites:
+        """Apply the guarded writes that are stored at a presigned URL. This may be repeated after a lost response."""
+        return from_dict(RejectedWrites, self._call_mutating_operation("write_batch", url=url, sha256=sha256))
 
     def asks_for_users(self) -> bool:
         """Return whether etcd's authentication is enabled."""

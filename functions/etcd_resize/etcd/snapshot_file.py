@@ -157,6 +157,23 @@ def iter_key_changes(read: ReadAt) -> Iterator[tuple[bytes, bytes | None, int]]:
         yield fields.get(_KEY_FIELD, b""), value, fields.get(_LEASE_FIELD, 0)
 
 
+def iter_record_locations(read: ReadAt) -> Iterator[tuple[bytes, int, int]]:
+    """Yield the key of every revision, oldest first, with the offset and the length of its record in the file.
+
+    The length is 0 for a deletion. ``parse_value_and_lease`` parses a record.
+    """
+    for entry in Database(read).iter_entries(b"key"):
+        length, offset = _decode_varint(entry.value, 1)  # The key is the first field.
+        is_deletion = len(entry.key) > _REVISION_STRUCT.size
+        yield entry.value[offset : offset + length], entry.offset, 0 if is_deletion else len(entry.value)
+
+
+def parse_value_and_lease(record: bytes) -> tuple[bytes, int]:
+    """Return the value and the lease ID in the record of a revision. The ID is 0 for a key without a lease."""
+    fields = dict(_decode_protobuf_fields(record))
+    return fields.get(_VALUE_FIELD, b""), fields.get(_LEASE_FIELD, 0)
+
+
 def read_lease_ttls(read: ReadAt) -> dict[int, int]:
     """Return the granted TTL of each lease in seconds, by lease ID."""
     return {

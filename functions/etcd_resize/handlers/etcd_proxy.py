@@ -22,6 +22,7 @@ from typing import Any
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LockedOut, Refused, Retryable
+from etcd_resize.etcd import key_values
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
@@ -342,7 +343,8 @@ class EtcdProxy:
             )
         if action == "copy":
             return stream_snapshot_to_bucket(etcd, self.upload_snapshot, **parsed)
-        return _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
+        operation = _KEY_OPERATIONS.get(action)
+        return operation(etcd, **parsed) if operation else _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
 
     def _drain_member(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
         """Tell the member's instance to shut etcd down gracefully, and wait until etcd stops responding.
@@ -459,6 +461,11 @@ _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
     "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
 )}  # fmt: skip
 """The methods of ``EtcdClient`` that other functions may call."""
+_KEY_OPERATIONS: Mapping[str, Callable[..., Any]] = {
+    "read_key_page": key_values.read_key_page,
+    "write_batch": key_values.write_batch,
+}
+"""The operations on the keys of clients, which the restore of a prefix needs."""
 
 
 @cache

@@ -29,6 +29,7 @@ from typing import Any
 from crhelper import CfnResource
 
 from etcd_resize.aws import heartbeat
+from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import (
     CLUSTER_RESOURCE_TYPE,
@@ -52,8 +53,9 @@ from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
+from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
-from etcd_resize.recovery import procedure
+from etcd_resize.recovery import prefix_restore, procedure
 from etcd_resize.resources import cluster, member, settings
 from etcd_resize.resources.cluster import ensure_state_exists_before_deletion
 
@@ -197,6 +199,11 @@ def handler(event: object, context: Any) -> Attributes | None:
     if isinstance(event, dict) and RECOVERY_EVENT_KEY in event:
         return procedure.handle_recovery_request(
             create_services(), event[RECOVERY_EVENT_KEY], get_time_budget(context)
+        )
+    if isinstance(event, dict) and PREFIX_RESTORE_EVENT_KEY in event:
+        folder = PrefixRestoreFolder(os.environ["BUCKET"])
+        return prefix_restore.handle_prefix_restore_request(
+            create_services(), folder, event[PREFIX_RESTORE_EVENT_KEY], get_time_budget(context)
         )
     if isinstance(event, dict) and CLIENT_EVENT_KEY in event:
         return client_certificates.handle_client_certificate_request(

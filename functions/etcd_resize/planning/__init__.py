@@ -9,6 +9,7 @@
 - ``leases``: decide which leases a restore revokes.
 - ``patroni``: recognize Patroni clusters, and pause them in restored data.
 - ``snapshot_edit``: combine these two into the changes that a recovery makes in its data.
+- ``prefix_restore``: decide which keys the restore of a prefix writes.
 - ``clients``: decide which client certificates to issue and revoke.
 - ``check_memory``: size the memory of the snapshot check.
 - ``vpc``: plan DNS records and the S3 endpoint.

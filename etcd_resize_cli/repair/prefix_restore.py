@@ -1,0 +1,197 @@
+"""Implement ``etcd-resize restore --prefix``, which restores some keys while the cluster keeps running.
+
+The provider function compares and writes the keys. This module never sends a recovery request, so that it cannot
+cause a full restore, whichever release the stack runs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+from argparse import Namespace
+from dataclasses import replace
+from typing import Any
+from uuid import uuid4
+
+from botocore.exceptions import BotoCoreError, ClientError
+from rich.console import Console
+
+from etcd_resize.model.key_values import encode_key
+from etcd_resize.model.prefix_restore import (
+    PREFIX_RESTORE_EVENT_KEY,
+    PROOF_FILE,
+    SNAPSHOT_FILE,
+    PrefixRestorePlan,
+    PrefixRestoreProgress,
+    PrefixRestoreRequest,
+    format_run_folder,
+)
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.planning.prefix_restore import check_prefix, format_key
+from etcd_resize_cli.access import connection
+from etcd_resize_cli.access.keys import KEY_FILE
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    find_stack,
+    invoke_function_or_require_upgrade,
+    require_cluster_stack,
+)
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import prefix_restore_texts as texts
+from etcd_resize_cli.repair.prompt import confirm_with_stack_name
+
+FULL_RESTORE_OPTIONS = ("leases", "role_arn", "tag", "notification_arn", "termination_protection")
+"""The options of ``restore`` that apply only to a whole snapshot or a new stack."""
+RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
+
+
+def restore_prefix(account: Account, name: str, arguments: Namespace, console: Console) -> None:
+    """Show how a snapshot differs from the cluster under a prefix, and restore the keys after confirmation."""
+    prefix = parse_prefix_arguments(arguments)
+    stack = find_stack(account, name)
+    if stack is None or not stack.was_created:
+        raise CommandError(
+            f"there is no stack {name} in {account.region}, and --prefix restores keys only into a running cluster:"
+            " check --stack and --region"
+        )
+    require_cluster_stack(account, stack)
+    try:
+        run = PrefixRestoreRun(
+            account, stack, console, arguments.snapshot, prefix, overwrite=arguments.overwrite
+        )
+        plan, obstacle = run.compare_keys()
+        console.print("\n".join(texts.describe_plan(plan, overwrite=arguments.overwrite)))
+        if obstacle:
+            raise CommandError(obstacle)
+        if arguments.dry_run:
+            console.print("This was a dry run: nothing has changed.")
+            return
+        if not plan.write_count:
+            console.print("There is no key to write: nothing has changed.")
+            return
+        if not arguments.yes:
+            confirm_with_stack_name(name, f"write {texts.format_key_count(plan.write_count)}")
+    except KeyboardInterrupt as interrupt:
+        raise CommandError("\ninterrupted: nothing was changed") from interrupt
+    console.print("\n".join(texts.describe_outcome(run.write_keys(plan))))
+
+
+def parse_prefix_arguments(arguments: Namespace) -> bytes:
+    """Return the prefix as the bytes that the user has typed. Raise an error if the arguments do not fit together."""
+    if arguments.prefix is None:
+        raise CommandError("--overwrite needs --prefix, like --prefix /config/orders/")
+    if len(arguments.prefix) > 1:
+        raise CommandError("--prefix can be given only once: run the command for each prefix")
+    options = [f"--{name.replace('_', '-')}" for name in FULL_RESTORE_OPTIONS if getattr(arguments, name)]
+    if unexpected := [*options, *arguments.words]:
+        raise CommandError(
+            f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"
+        )
+    bucket, _, key = arguments.snapshot.removeprefix("s3://").partition("/")
+    if not (arguments.snapshot.startswith("s3://") and bucket and key) or key.endswith("/"):
+        raise CommandError(
+            "--prefix needs the URI of one snapshot, as etcd-resize snapshot --list prints them"
+        )
+    prefix = os.fsencode(arguments.prefix[0])
+    check_prefix(prefix)
+    return prefix
+
+
+class PrefixRestoreRun:
+    """One run of the command, which invokes the provider function until each action has finished."""
+
+    def __init__(
+        self, account: Account, stack: Stack, console: Console, source: str, prefix: bytes, *, overwrite: bool
+    ) -> None:
+        self._account, self._stack, self._console, self._prefix = account, stack, console, prefix
+        run = uuid4().hex
+        self._bucket = stack.get_output("SnapshotsBucket")
+        self._run_folder = format_run_folder(stack.cluster_name, run)
+        self._request = PrefixRestoreRequest(
+            stack.state_prefix, run, "begin", self._prove_access(), encode_key(prefix), source, overwrite
+        )
+
+    def _prove_access(self) -> str:
+        """Return the checksum of a secret that is available only with access to the cluster's keys.
+
+        With TLS, the secret is the shared client key, as for ``etcd-resize client add``. Without TLS, it is a random
+        object in the bucket that holds the snapshots.
+        """
+        try:
+            if self._stack.parameters.get("Tls") == "off":
+                secret = secrets.token_bytes()
+                self._account.client("s3").put_object(
+                    Bucket=self._bucket, Key=self._run_folder + PROOF_FILE, Body=secret
+                )
+            else:
+                secret = connection.download_shared_bundle_file(self._account, self._stack, KEY_FILE)
+        except ClientError as error:
+            raise CommandError(
+                f"cannot prove your access to the cluster's keys with the bucket {self._bucket}:"
+                f" {error.response['Error'].get('Message')}. See docs/security.md#restoring-a-prefix"
+            ) from error
+        return hashlib.sha256(secret).hexdigest()
+
+    def compare_keys(self) -> tuple[PrefixRestorePlan, str]:
+        """Return the complete plan, and the reason why it cannot be applied, or an empty string."""
+        with self._console.status("checking the cluster") as spinner:
+            response = self._invoke(self._request)
+            plan = from_dict(PrefixRestorePlan, response["Plan"])
+            spinner.update("copying the snapshot")
+            self._copy_snapshot()
+            self._console.print(
+                f"Comparing the keys under {format_key(self._prefix)} in {self._stack.name} with {self._request.source}"
+            )
+            spinner.update("reading the snapshot, and comparing the keys")
+            while plan.next_key is not None:
+                if compared := sum(tally.count for tally in plan.tallies.values()):
+                    self._console.print(f"  {texts.format_key_count(compared)} compared")
+                response = self._invoke(replace(self._request, action="compare", plan=plan))
+                plan = from_dict(PrefixRestorePlan, response["Plan"])
+        return plan, response["Obstacle"]
+
+    def _copy_snapshot(self) -> None:
+        """Copy the snapshot into the folder of the run with the user's permissions, which must allow reading it."""
+        bucket, _, key = self._request.source.removeprefix("s3://").partition("/")
+        try:
+            self._account.client("s3").copy(
+                {"Bucket": bucket, "Key": key}, self._bucket, self._run_folder + SNAPSHOT_FILE
+            )
+        except ClientError as error:
+            raise CommandError(
+                f"cannot copy the snapshot {self._request.source} into the stack's bucket:"
+                f" {error.response['Error'].get('Message')}. List all snapshots with etcd-resize snapshot --list"
+            ) from error
+
+    def write_keys(self, plan: PrefixRestorePlan) -> PrefixRestoreProgress:
+        """Apply the plan, print the progress, and return the outcome."""
+        progress = PrefixRestoreProgress()
+        try:
+            with self._console.status("restoring"):
+                while progress.finished_batches < len(plan.batches):
+                    response = self._invoke(
+                        replace(self._request, action="write", plan=plan, progress=progress)
+                    )
+                    previous, progress = progress, from_dict(PrefixRestoreProgress, response["Progress"])
+                    if progress.backup_uri != previous.backup_uri:
+                        self._console.print(f"The present values are saved in {progress.backup_uri}")
+                    elif progress.finished_batches < len(plan.batches):
+                        self._console.print(f"  {progress.restored:,} of {plan.write_count:,} keys restored")
+        except KeyboardInterrupt as interrupt:
+            raise CommandError(
+                f"\ninterrupted: the writes stop within seconds. {RESUME_ADVICE}"
+            ) from interrupt
+        except (BotoCoreError, ClientError, CommandError) as error:
+            raise CommandError(f"{error}\n{RESUME_ADVICE}") from error
+        return progress
+
+    def _invoke(self, request: PrefixRestoreRequest) -> dict[str, Any]:
+        """Send a request to the provider function, and return its response. Raise CommandError if it refuses."""
+        response = invoke_function_or_require_upgrade(
+            self._account, self._stack, "resize", {PREFIX_RESTORE_EVENT_KEY: to_dict(request)}
+        )
+        if "Refused" in response:
+            raise CommandError(response["Refused"])
+        return response

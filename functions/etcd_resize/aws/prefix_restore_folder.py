@@ -1,0 +1,35 @@
+"""Access the objects of ``etcd-resize restore --prefix``: a copy of a snapshot, and the planned writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from etcd_resize.aws import translate_aws_errors
+from etcd_resize.aws.bucket import SnapshotStore
+
+_CHUNK_BYTES = 1024 * 1024
+
+
+class PrefixRestoreFolder(SnapshotStore):
+    """The folders of the command's runs in the stack's bucket. Every method raises Refused if an S3 call fails."""
+
+    def read_object(self, key: str) -> bytes | None:
+        """Return the content of a small object, or None if it does not exist."""
+        return self._get_object(key)
+
+    def stream_object(self, key: str) -> Iterator[bytes]:
+        """Yield the content of a large object in chunks."""
+        with self._translate_errors(f"read {key}"):
+            yield from self._s3.get_object(Bucket=self._name, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
+
+    def write_object(self, key: str, content: bytes) -> None:
+        """Store an object. If S3 refuses, the error names the permission that the role of release 0.6 lacks."""
+        remedy = (
+            "run etcd-resize role, or allow s3:PutObject there in your own PermissionsBoundary and policies"
+        )
+        with translate_aws_errors(f"write {key} in the bucket {self._name}", remedy):
+            self._s3.put_object(Bucket=self._name, Key=key, Body=content)
+
+    def presign_object(self, key: str) -> str:
+        """Return a URL from which the proxy function, which has no permission to read the bucket, gets an object."""
+        return self._presign(self._name, key)

@@ -1,0 +1,152 @@
+"""Read and write the keys of clients on behalf of ``etcd-resize restore --prefix``. This runs in the proxy function.
+
+The requests are small and sequential, so that the cluster's other clients are not delayed. Arguments and results are
+JSON values, with keys in base64. No value is logged or appears in an error.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import urllib.request
+from collections.abc import Sequence
+from http.client import HTTPException
+from typing import Any
+
+import grpc
+from etcd3 import etcdrpc
+
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.client import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES, EtcdClient
+from etcd_resize.model.key_values import (
+    GuardedWrite,
+    RejectedWrites,
+    decode_key,
+    deserialize_writes,
+    encode_key,
+    group_writes,
+)
+
+FIRST_RANGE_KEYS, MAX_RANGE_KEYS, RANGE_BYTES = 8, 256, 2 * 1024**2
+"""The limits of one read. etcd can limit only the number of keys, so that number adapts to the size of the values."""
+PAGE_KEYS, PAGE_KEY_BYTES, PAGE_VALUE_BYTES = 5000, 1024**2, 64 * 1024**2
+"""The limits at which a page ends. They keep an invocation within its timeout and Lambda's limit for a response."""
+TRANSACTION_KEYS, TRANSACTION_BYTES = 100, 128 * 1024
+"""The limits of one transaction. etcd accepts 128 operations by default, and keeps thousands of transactions in
+memory for members that lag behind."""
+MAX_RETURNED_KEY_BYTES = 1024
+"""The length at which the key of a rejected write is truncated. It is needed only for a message."""
+DOWNLOAD_TIMEOUT_SECONDS = 10.0
+_SIZE_LIMIT_MESSAGES = ("request is too large", "message larger than max", "too many operations in txn")
+"""The errors of etcd and gRPC for a message that exceeds a limit. Such a request has changed nothing."""
+
+
+def read_key_page(etcd: EtcdClient, start: str, end: str) -> dict[str, Any]:
+    """Read the first keys of a range, each with the checksum of its value, its revision and its lease.
+
+    The range includes ``start`` and excludes ``end``. ``KeyPage`` describes the result.
+    """
+    rows = list[tuple[str, str, int, int]]()
+    next_key, limit, key_bytes, value_bytes, revision = decode_key(start), FIRST_RANGE_KEYS, 0, 0, 0
+    while (
+        next_key and len(rows) < PAGE_KEYS and key_bytes < PAGE_KEY_BYTES and value_bytes < PAGE_VALUE_BYTES
+    ):
+        response = _read_range(etcd, next_key, decode_key(end), limit)
+        largest = 1
+        for pair in response.kvs:
+            rows.append(
+                (encode_key(pair.key), hashlib.sha256(pair.value).hexdigest(), pair.mod_revision, pair.lease)
+            )
+            key_bytes += len(pair.key)
+            value_bytes += len(pair.value)
+            largest = max(largest, len(pair.key) + len(pair.value))
+        next_key = response.kvs[-1].key + b"\0" if response.more else b""
+        limit = max(1, min(MAX_RANGE_KEYS, 4 * len(response.kvs), RANGE_BYTES // largest))
+        revision = response.header.revision
+    return {"keys": rows, "next_key": encode_key(next_key), "revision": revision}
+
+
+def _read_range(etcd: EtcdClient, start: bytes, end: bytes = b"", limit: int = 1) -> Any:
+    """Read up to ``limit`` keys of a range, or fewer if the response is too large. Without ``end``, read one key."""
+    while limit:
+        request = etcdrpc.RangeRequest(key=start, range_end=end, limit=limit)
+        if (response := _call_unless_too_large(etcd, "read keys", "Range", request)) is not None:
+            return response
+        limit //= 2
+    raise Refused(
+        f"the cluster has a value of more than {MAX_RESPONSE_BYTES:,} bytes, which cannot be compared",
+        "choose a prefix without that key",
+    )
+
+
+def write_batch(etcd: EtcdClient, url: str, sha256: str) -> RejectedWrites:
+    """Download a batch of guarded writes from a presigned URL, apply it, and return the writes that were rejected.
+
+    The batch is not part of the event, because a value can exceed Lambda's limit for an event. Applying a batch
+    again is harmless: a key that already has the batch's value does not count as rejected.
+    """
+    conflicting, too_large = list[GuardedWrite](), list[GuardedWrite]()
+    writes = deserialize_writes(_download_batch(url, sha256))
+    pending = [*group_writes(writes, TRANSACTION_KEYS, TRANSACTION_BYTES)]
+    while pending:
+        group = pending.pop(0)
+        response = _call_unless_too_large(etcd, "write keys", "Txn", _build_transaction(group))
+        if response is not None:
+            conflicting += (
+                write
+                for write, result in zip(group, response.responses, strict=True)
+                if not result.response_txn.succeeded and not _has_value(etcd, write)
+            )
+        elif middle := len(group) // 2:
+            pending[:0] = group[:middle], group[middle:]
+        else:
+            too_large += group
+    return RejectedWrites(_encode_truncated_keys(conflicting), _encode_truncated_keys(too_large))
+
+
+def _build_transaction(writes: Sequence[GuardedWrite]) -> Any:
+    """Build a transaction with a nested transaction for each write, so that a conflict rejects only that write."""
+    transaction = etcdrpc.TxnRequest()
+    for key, value, mod_revision in writes:
+        nested = transaction.success.add().request_txn
+        nested.compare.add(key=key, target=etcdrpc.Compare.MOD, mod_revision=mod_revision)
+        put = nested.success.add().request_put
+        put.key, put.value = key, value
+    return transaction
+
+
+def _has_value(etcd: EtcdClient, write: GuardedWrite) -> bool:
+    """Return whether the key is as the write would have left it, which is the case after a lost response."""
+    return any(pair.value == write.value and not pair.lease for pair in _read_range(etcd, write.key).kvs)
+
+
+def _encode_truncated_keys(writes: Sequence[GuardedWrite]) -> tuple[str, ...]:
+    return tuple(encode_key(write.key[:MAX_RETURNED_KEY_BYTES]) for write in writes)
+
+
+def _call_unless_too_large(etcd: EtcdClient, action: str, method: str, request: Any) -> Any:
+    """Call a method of etcd's KV service. Return its response, or None if a message exceeds a size limit."""
+
+    def call(stub: Any) -> Any:
+        try:
+            return getattr(stub, method)(request, CHANGE_TIMEOUT_SECONDS)
+        except grpc.RpcError as error:
+            if any(message in (error.details() or "") for message in _SIZE_LIMIT_MESSAGES):
+                return None
+            raise
+
+    return etcd.call_kv_service(action, call)
+
+
+def _download_batch(url: str, sha256: str) -> bytes:
+    """Download a batch, and verify that it is the one that was planned."""
+    try:
+        with urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS) as response:  # noqa: S310 - This is a presigned S3 URL.
+            content: bytes = response.read()
+    except (OSError, HTTPException) as error:
+        raise Retryable(
+            f"cannot download the planned writes from the stack's bucket ({error})",
+            "check that the policy of the subnets' S3 endpoint allows s3:GetObject",
+        ) from error
+    if hashlib.sha256(content).hexdigest() != sha256:
+        raise Refused("the planned writes in the stack's bucket were modified", "run the command again")
+    return content

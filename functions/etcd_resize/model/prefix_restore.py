@@ -1,0 +1,107 @@
+"""Model the messages between ``etcd-resize restore --prefix`` and the function ``Provider``.
+
+The function remembers nothing between invocations. It returns the plan and the progress, and the command sends them
+back with the next request. None of these messages contains a value of a key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Literal, TypeAlias
+
+PREFIX_RESTORE_EVENT_KEY = "restore_prefix"
+"""The key of the Lambda event. It differs from the key of a recovery, because the functions of release 0.6 would
+ignore an additional field there, and restore the whole snapshot. They reject this event."""
+SNAPSHOT_FILE = "snapshot.db"
+"""The name of the command's copy of the snapshot in the folder of a run."""
+PROOF_FILE = "proof"
+"""The name of a random secret in the folder of a run. Without TLS, it takes the place of the shared client key."""
+
+KeyCategory: TypeAlias = Literal[
+    "missing", "different", "equal", "cluster-only", "leased", "patroni", "reserved", "too-large", "changed"
+]
+"""The results of comparing a key. ``changed`` is a key that a client has written since the command started."""
+
+
+def format_run_folder(cluster: str, run: str) -> str:
+    """Return the S3 key prefix of the objects of one run of the command. The bucket expires them after a day."""
+    return f"{cluster}/restore/keys-{run}/"
+
+
+@dataclass(frozen=True)
+class KeyTally:
+    """A number of keys, and the printable names of the first ones."""
+
+    count: int = 0
+    names: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Batch:
+    """A group of planned writes, which is stored in the folder of the run under its checksum."""
+
+    sha256: str
+    key_count: int
+    growth: int
+    """The estimated number of bytes by which these writes enlarge the database."""
+
+
+@dataclass(frozen=True)
+class PrefixRestorePlan:
+    """The comparison of a snapshot with the cluster, and the writes that result from it."""
+
+    cluster_id: int
+    revision: int
+    """The revision of the cluster when the command started. A key with a later revision is never overwritten."""
+    next_key: str | None
+    """The first key that has not been compared yet, in base64. It is None once the plan is complete."""
+    tallies: Mapping[str, KeyTally] = field(default_factory=dict)
+    """The keys of each ``KeyCategory``."""
+    batches: tuple[Batch, ...] = ()
+
+    def get_tally(self, category: KeyCategory) -> KeyTally:
+        """Return the keys of one category."""
+        return self.tallies.get(category, KeyTally())
+
+    @property
+    def write_count(self) -> int:
+        """Return the number of keys that the plan writes."""
+        return sum(batch.key_count for batch in self.batches)
+
+
+@dataclass(frozen=True)
+class PrefixRestoreProgress:
+    """The part of a plan that has been applied."""
+
+    backup_uri: str = ""
+    """The snapshot that was taken before the first key was overwritten."""
+    finished_batches: int = 0
+    restored: int = 0
+    """The number of planned keys that now have the snapshot's value."""
+    changed: KeyTally = KeyTally()
+    """The planned keys that a client has written or deleted in the meantime."""
+    too_large: KeyTally = KeyTally()
+    """The planned keys that etcd has rejected because of their size."""
+
+
+@dataclass(frozen=True)
+class PrefixRestoreRequest:
+    """A request of ``etcd-resize restore --prefix``."""
+
+    stack: str
+    """The prefix of the stack's stored state."""
+    run: str
+    """The random ID of this run of the command."""
+    action: Literal["begin", "compare", "write"]
+    proof: str
+    """The SHA-256 of the shared bundle's private key, or without TLS, of the run's ``PROOF_FILE``. The permission to
+    invoke the function must not be enough to see the names of keys."""
+    prefix: str
+    """The prefix of the keys to restore, in base64."""
+    source: str
+    """The URI of the user's snapshot, for messages. The function reads only the copy in the folder of the run."""
+    overwrite: bool = False
+    plan: PrefixRestorePlan | None = None
+    """The plan from the last response. Only the action "begin" has none."""
+    progress: PrefixRestoreProgress = PrefixRestoreProgress()

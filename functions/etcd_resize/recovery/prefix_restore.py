@@ -1,0 +1,298 @@
+"""Restore the keys under one prefix while the cluster keeps running, for ``etcd-resize restore --prefix``.
+
+The command sends three actions, and repeats the last two until they have finished:
+
+    begin     checks the cluster, and notes its revision
+    compare   compares the snapshot with the cluster, and stores the resulting writes as batches in the bucket
+    write     applies the batches, after the user has confirmed the plan
+
+Only the planned writes are applied, and each one only if its key is still as the comparison found it. So the restore
+needs no lock, and can be interrupted or repeated at any time. Neither keys nor values are logged.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import logging
+import re
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
+from etcd_resize.engine import executor
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
+from etcd_resize.model.key_values import (
+    GuardedWrite,
+    KeyPage,
+    decode_key,
+    encode_key,
+    group_writes,
+    serialize_writes,
+)
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.prefix_restore import (
+    PROOF_FILE,
+    SNAPSHOT_FILE,
+    Batch,
+    KeyCategory,
+    KeyTally,
+    PrefixRestorePlan,
+    PrefixRestoreProgress,
+    PrefixRestoreRequest,
+    format_run_folder,
+)
+from etcd_resize.model.records import State
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.specs import ETCD_OPTIONS
+from etcd_resize.planning import prefix_restore as decisions
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
+from etcd_resize.recovery.snapshot_index import SnapshotIndex, download_and_index_snapshot
+
+COMPARE_KEYS, COMPARE_BYTES = 4000, 32 * 1024**2
+"""The limits for the snapshot's keys in one step of the comparison. etcd counts the whole range for each read, so the
+range must be short."""
+COMPARE_RESERVE_SECONDS = 120.0
+"""The part of an invocation in which no further step of the comparison begins."""
+BATCH_KEYS, BATCH_BYTES = 2000, 2 * 1024**2
+"""The limits of a batch, which the proxy function applies in one invocation."""
+WRITE_SECONDS = 5.0
+"""How long an invocation begins further batches. It is short, so that the writes stop soon after an interrupt."""
+RETRY_INTERVAL_SECONDS = 1.0
+_RUN_PATTERN = re.compile(r"[0-9a-f]{32}")
+
+logger = logging.getLogger(__name__)
+
+Reply = dict[str, Any]
+_T = TypeVar("_T")
+
+
+def handle_prefix_restore_request(
+    services: Services, folder: PrefixRestoreFolder, event: object, budget: float
+) -> Reply:
+    """Run one action of ``etcd-resize restore --prefix`` within ``budget`` seconds, and return the reply.
+
+    ``PrefixRestoreRequest`` describes the event. A refusal is returned under the key "Refused", because a raised
+    error would fire an alarm.
+    """
+    try:
+        request = from_dict(PrefixRestoreRequest, event)
+        restore = PrefixRestore(Stack(services, request.stack), folder, request, budget)
+        logger.info("restore of a prefix in %s: %r", request.stack, request.action)
+        if request.action == "begin":
+            return restore.begin()
+        if request.action == "compare" and request.plan:
+            return restore.compare(request.plan)
+        if request.action == "write" and request.plan and request.plan.next_key is None:
+            return restore.write(request.plan, request.progress)
+    except EtcdResizeError as reason:
+        return {"Refused": reason.full_message}
+    return {"Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"}
+
+
+class PrefixRestore:
+    """One invocation of the function for a restore of a prefix. The methods raise Refused."""
+
+    def __init__(
+        self, stack: Stack, folder: PrefixRestoreFolder, request: PrefixRestoreRequest, budget: float
+    ) -> None:
+        """Verify the caller's proof of access, the prefix and the state of the stack."""
+        self._stack, self._folder, self._request = stack, folder, request
+        self._clock = stack.services.clock
+        self._deadline = self._clock.monotonic() + budget
+        self._run_folder = format_run_folder(stack.cluster, request.run)
+        self._state = self._reload_state()
+        if not (_RUN_PATTERN.fullmatch(request.run) and self._has_proof_of_access()):
+            raise Refused("the request does not prove access to the cluster's keys", "run the command again")
+        self._prefix = decode_key(request.prefix)
+        decisions.check_prefix(self._prefix)
+        self._gateway = stack.connect(self._state)
+
+    def _has_proof_of_access(self) -> bool:
+        """Return whether the caller has the shared client key, or without TLS, access to the stack's bucket."""
+        if authority := self._stack.authority:
+            return authority.matches_shared_key_checksum(self._request.proof)
+        secret = self._folder.read_object(self._run_folder + PROOF_FILE)
+        expected = hashlib.sha256(secret or b"").hexdigest()
+        return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())
+
+    def begin(self) -> Reply:
+        """Check that the cluster serves the functions, and return an empty plan with its current revision."""
+        view = self._call_with_retries(self._read_view_with_quorum)
+        page = self._call_with_retries(
+            lambda: self._gateway.read_key_page(self._prefix, self._prefix + b"\0")
+        )
+        return {"Plan": to_dict(PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix)))}
+
+    # --- The comparison ---
+
+    def compare(self, plan: PrefixRestorePlan) -> Reply:
+        """Extend the plan until it is complete or the time is up. Each invocation takes at least one step.
+
+        With a complete plan, the key "Obstacle" of the reply says why it cannot be applied, if there is a reason.
+        """
+        chunks = self._folder.stream_object(self._run_folder + SNAPSHOT_FILE)
+        with download_and_index_snapshot(chunks, self._prefix, self._request.source) as index:
+            decisions.check_snapshot_has_keys(index.keys, self._prefix, self._request.source)
+            while plan.next_key is not None:
+                plan = self._compare_next_keys(plan, index, decode_key(plan.next_key))
+                if self._clock.monotonic() >= self._deadline - COMPARE_RESERVE_SECONDS:
+                    break
+        if plan.next_key is not None:
+            return {"Plan": to_dict(plan)}
+        logger.info("the plan writes %d keys", plan.write_count)
+        obstacle = self._find_write_obstacle(self._read_view_of_planned_cluster(plan), plan.batches)
+        return {"Plan": to_dict(plan), "Obstacle": obstacle.full_message if obstacle else ""}
+
+    def _compare_next_keys(
+        self, plan: PrefixRestorePlan, index: SnapshotIndex, start: bytes
+    ) -> PrefixRestorePlan:
+        """Compare one page of keys from ``start`` on, store the resulting writes, and return the extended plan."""
+        keys, next_key = index.select_keys(start, COMPARE_KEYS, COMPARE_BYTES)
+        end = next_key or decisions.compute_range_end(self._prefix)
+        page = self._call_with_retries(lambda: self._gateway.read_key_page(start, end))
+        if page.next_key:
+            keys, next_key = keys[: bisect_left(keys, page.next_key)], page.next_key
+        patroni_prefixes = index.patroni_prefixes | self._find_live_patroni_prefixes(keys, page)
+        rules = decisions.RestoreRules(
+            self._request.overwrite, plan.revision, self._get_max_request_bytes(), patroni_prefixes
+        )
+        keys_by_category = defaultdict[KeyCategory, list[bytes]](list)
+        keys_by_category["cluster-only"] = sorted(page.keys.keys() - set(keys))
+
+        def plan_writes() -> Iterator[GuardedWrite]:
+            for key in keys:
+                category, write = rules.plan_key(key, *index.read_value_and_lease(key), page.keys.get(key))
+                keys_by_category[category].append(key)
+                if write:
+                    yield write
+
+        batches = tuple(map(self._store_batch, group_writes(plan_writes(), BATCH_KEYS, BATCH_BYTES)))
+        tallies: dict[str, KeyTally] = {
+            category: decisions.add_to_tally(
+                plan.get_tally(category), found, name_all=category == "too-large"
+            )
+            for category, found in keys_by_category.items()
+        }
+        return replace(
+            plan,
+            next_key=encode_key(next_key) if next_key else None,
+            tallies={**plan.tallies, **tallies},
+            batches=plan.batches + batches,
+        )
+
+    def _find_live_patroni_prefixes(self, keys: Sequence[bytes], page: KeyPage) -> set[bytes]:
+        """Find the running Patroni clusters around these keys. The snapshot may lack their marker keys."""
+        ranges = [
+            (encode_key(key), encode_key(key + b"\0"))
+            for key in decisions.list_boundary_patroni_markers(keys)
+        ]
+        existing = self._call_with_retries(lambda: self._gateway.first_keys(ranges))
+        return decisions.find_patroni_prefixes([*page.keys, *map(decode_key, existing)])
+
+    def _get_max_request_bytes(self) -> int:
+        """Return the largest limit for a request that a member may have. etcd enforces the actual one."""
+        option = ETCD_OPTIONS["MaxRequestBytes"]
+        limits = [member.launch_settings["MaxRequestBytes"] for member in self._state.members]
+        return max(
+            map(int, [*limits, dict(self._stack.settings.tuning).get(option.variable, option.default)])
+        )
+
+    def _store_batch(self, writes: Sequence[GuardedWrite]) -> Batch:
+        content = serialize_writes(writes)
+        batch = Batch(hashlib.sha256(content).hexdigest(), len(writes), decisions.estimate_growth(writes))
+        self._folder.write_object(self._run_folder + batch.sha256, content)
+        return batch
+
+    # --- The writes ---
+
+    def write(self, plan: PrefixRestorePlan, progress: PrefixRestoreProgress) -> Reply:
+        """Apply the next batches of the plan for a few seconds, and return the progress.
+
+        If the plan overwrites keys, the first invocation only takes a snapshot, so that the command can name that
+        snapshot before anything is overwritten.
+        """
+        needs_backup = (
+            self._request.overwrite and plan.get_tally("different").count and not progress.backup_uri
+        )
+        deadline = min(self._deadline, self._clock.monotonic() + WRITE_SECONDS)
+        while remaining := plan.batches[progress.finished_batches :]:
+            view = self._read_view_of_planned_cluster(plan)
+            if obstacle := self._find_write_obstacle(view, remaining):
+                raise obstacle
+            if needs_backup:
+                return {"Progress": to_dict(replace(progress, backup_uri=self._take_backup(view)))}
+            progress = self._apply_batch(remaining[0], progress)
+            if self._clock.monotonic() >= deadline:
+                break
+        logger.info("%d of %d keys are restored", progress.restored, plan.write_count)
+        return {"Progress": to_dict(progress)}
+
+    def _take_backup(self, view: ClusterView) -> str:
+        try:
+            return executor.take_snapshot(self._stack, self._gateway, choose_snapshot_source(view))
+        except EtcdResizeError as error:
+            raise error.with_context("no key was written, because the snapshot before it failed") from error
+
+    def _apply_batch(self, batch: Batch, progress: PrefixRestoreProgress) -> PrefixRestoreProgress:
+        """Let the proxy function apply one batch, and return the progress after it."""
+        url = self._folder.presign_object(self._run_folder + batch.sha256)
+        rejected = self._call_with_retries(lambda: self._gateway.write_batch(url, batch.sha256))
+        conflicting, too_large = (
+            [*map(decode_key, rejected.conflicting)],
+            [*map(decode_key, rejected.too_large)],
+        )
+        return replace(
+            progress,
+            finished_batches=progress.finished_batches + 1,
+            restored=progress.restored + batch.key_count - len(conflicting) - len(too_large),
+            changed=decisions.add_to_tally(progress.changed, conflicting),
+            too_large=decisions.add_to_tally(progress.too_large, too_large, name_all=True),
+        )
+
+    # --- The cluster ---
+
+    def _reload_state(self) -> State:
+        """Read the stack's state, and raise Refused while a repair or a full restore may discard the keys again."""
+        state = self._stack.reload()
+        if state.recovery.unfinished:
+            raise Refused(
+                "a repair or restore of the whole cluster has not finished", f"run {REPAIR_COMMAND}"
+            )
+        return state
+
+    def _find_write_obstacle(self, view: ClusterView, batches: Sequence[Batch]) -> Refused | None:
+        return decisions.find_write_obstacle(view, batches, self._state.quotas, self._stack.settings.quota)
+
+    def _read_view_with_quorum(self) -> ClusterView:
+        view = self._gateway.view()
+        decisions.check_quorum(view)
+        return view
+
+    def _read_view_of_planned_cluster(self, plan: PrefixRestorePlan) -> ClusterView:
+        view = self._call_with_retries(self._read_view_with_quorum)
+        decisions.check_same_cluster(view.cluster_id, plan.cluster_id)
+        return view
+
+    def _call_with_retries(self, call: Callable[[], _T]) -> _T:
+        """Return the result of an idempotent call of etcd, and retry it for as long as an election may take.
+
+        Each retry connects again, because an update of the stack may have replaced members.
+        """
+        deadline = self._clock.monotonic() + HEALTH_TIMEOUT_SECONDS
+        while True:
+            try:
+                return call()
+            except Retryable as error:
+                if self._clock.monotonic() >= deadline:
+                    raise Refused(error.problem.text, error.problem.remedy or CHECK_STATUS_REMEDY) from error
+            self._clock.sleep(RETRY_INTERVAL_SECONDS)
+            previous, self._state = self._state, self._reload_state()
+            decisions.check_same_cluster(self._state.cluster_id, previous.cluster_id)
+            self._gateway = self._stack.connect(self._state)

@@ -1,0 +1,93 @@
+"""Find the keys that a snapshot has under one prefix, without keeping their values in memory."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd import snapshot_file
+from etcd_resize.etcd.bolt import ReadAt
+from etcd_resize.planning.prefix_restore import find_patroni_prefixes, list_boundary_patroni_markers
+
+MAX_INDEX_BYTES = 220 * 1024**2
+"""The memory that the index may use. This is enough for about a million keys, and fits into the function's 512 MB."""
+_INDEX_ENTRY_BYTES = 180
+"""The memory that Python needs for one entry of the index, in addition to the bytes of the key."""
+_LENGTH_LIMIT = 2**32
+"""The factor with which the offset and the length of a record are packed into one integer, which saves memory."""
+
+
+class SnapshotIndex:
+    """The keys that exist under a prefix at the last revision of a snapshot."""
+
+    keys: list[bytes]
+    """The keys in ascending order."""
+    patroni_prefixes: set[bytes]
+    """The prefixes of the snapshot's Patroni clusters that lie under the indexed prefix, or that contain it."""
+
+    def __init__(self, read: ReadAt, prefix: bytes) -> None:
+        """Read all revisions of a snapshot. Raise Refused if the index would not fit into memory."""
+        self._read, self._locations = read, dict[bytes, int]()
+        index_bytes, outer_markers = 0, set(list_boundary_patroni_markers([prefix]))
+        for key, offset, length in snapshot_file.iter_record_locations(read):
+            if not (key.startswith(prefix) or key in outer_markers):
+                continue
+            if self._locations.pop(key, None) is not None:
+                index_bytes -= len(key) + _INDEX_ENTRY_BYTES
+            if length:
+                self._locations[key] = offset * _LENGTH_LIMIT + length
+                index_bytes += len(key) + _INDEX_ENTRY_BYTES
+            if index_bytes > MAX_INDEX_BYTES:
+                raise Refused(
+                    f"it has more than {len(self._locations):,} keys under this prefix, which exceeds the"
+                    " function's memory",
+                    "restore longer prefixes one after another",
+                )
+        self.keys = sorted(key for key in self._locations if key.startswith(prefix))
+        self.patroni_prefixes = find_patroni_prefixes(self._locations)
+
+    def select_keys(self, start: bytes, max_count: int, max_bytes: int) -> tuple[list[bytes], bytes]:
+        """Return the keys from ``start`` on until a limit is reached, and the key after them or empty bytes."""
+        selected, size = list[bytes](), 0
+        for position in range(bisect_left(self.keys, start), len(self.keys)):
+            key = self.keys[position]
+            if len(selected) == max_count or size >= max_bytes:
+                return selected, key
+            selected.append(key)
+            size += self._locations[key] % _LENGTH_LIMIT
+        return selected, b""
+
+    def read_value_and_lease(self, key: bytes) -> tuple[bytes, int]:
+        """Return the value of a key, and the ID of its lease or 0."""
+        return snapshot_file.parse_value_and_lease(self._read(*divmod(self._locations[key], _LENGTH_LIMIT)))
+
+
+@contextmanager
+def download_and_index_snapshot(
+    chunks: Iterable[bytes], prefix: bytes, source: str
+) -> Iterator[SnapshotIndex]:
+    """Save a snapshot in a temporary file, verify it, and yield the index of its keys under ``prefix``.
+
+    Raises Refused if the snapshot is unusable. ``source`` is its name in that error.
+    """
+    with tempfile.TemporaryFile() as file:
+
+        def read(offset: int, length: int) -> bytes:
+            return os.pread(file.fileno(), length, offset)
+
+        try:
+            file.writelines(snapshot_file.verify_stream(chunks))
+            file.flush()
+            snapshot_file.read_snapshot_metadata(read, file.tell())
+            index = SnapshotIndex(read, prefix)
+        except Retryable as error:
+            raise Refused(f"{source} is damaged, or not a snapshot of etcd", "choose another one") from error
+        except OSError as error:
+            raise Refused(f"cannot read {source}: {error.strerror}", "choose another snapshot") from error
+        except Refused as error:
+            raise error.with_context(f"cannot restore keys from {source}") from error
+        yield index

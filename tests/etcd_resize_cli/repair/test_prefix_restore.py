@@ -1,0 +1,174 @@
+"""Test the arguments, the output and the failures of ``etcd-resize restore --prefix``, with a scripted function."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.key_values import decode_key
+from etcd_resize.model.prefix_restore import (
+    PREFIX_RESTORE_EVENT_KEY,
+    Batch,
+    KeyTally,
+    PrefixRestorePlan,
+    PrefixRestoreProgress,
+)
+from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import prefix_restore
+
+RESTORE = ["--region", "eu-west-1", "restore", "s3://bucket/monday.db"]
+STACK = Stack("etcd", "id", "CREATE_COMPLETE", {"Tls": "off"}, {"SnapshotsBucket": "bucket"})
+EMPTY_PLAN = PrefixRestorePlan(1, 10, "")
+PLAN = PrefixRestorePlan(
+    1,
+    10,
+    None,
+    {
+        "missing": KeyTally(2001, ("/a/1", "/a/[red]2")),
+        "different": KeyTally(1, ("/a/3",)),
+        "patroni": KeyTally(1, ("/a/pg/sync",)),
+    },
+    (Batch("first", 2000, 1), Batch("second", 1, 1)),
+)
+BEGUN, COMPARED = {"Plan": to_dict(EMPTY_PLAN)}, {"Plan": to_dict(PLAN), "Obstacle": ""}
+HALF_WRITTEN = {"Progress": to_dict(PrefixRestoreProgress("", 1, 2000))}
+
+
+@dataclass
+class ScriptedFunction:
+    """A provider function that returns or raises the given responses in order, and records the requests."""
+
+    responses: list[Any] = field(default_factory=list)
+    requests: list[dict[str, Any]] = field(default_factory=list)
+
+    def invoke(self, _account: Account, _stack: Stack, _name: str, event: Mapping[str, Any]) -> Any:
+        assert [*event] == [PREFIX_RESTORE_EVENT_KEY]
+        self.requests.append(event[PREFIX_RESTORE_EVENT_KEY])
+        if isinstance(response := self.responses.pop(0), BaseException):
+            raise response
+        return response
+
+
+@pytest.fixture(autouse=True)
+def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
+    scripted = ScriptedFunction()
+    s3 = SimpleNamespace(put_object=lambda **_: None, copy=lambda *_: None)
+    monkeypatch.setattr(Account, "client", lambda *_: s3)
+    monkeypatch.setattr(stacks, "invoke_function", scripted.invoke)
+    monkeypatch.setattr(prefix_restore, "find_stack", lambda _, name: STACK if name == "etcd" else None)
+    monkeypatch.setattr(prefix_restore, "require_cluster_stack", lambda *_: None)
+    monkeypatch.setattr(commands, "find_stack", lambda *_: pytest.fail("this has become a full restore"))
+    return scripted
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--prefix", ""], "the prefix is empty"),
+        (["--prefix="], "the prefix is empty"),
+        (["--overwrite"], "--overwrite needs --prefix"),
+        (["--prefix", "/a/", "--prefix", "/b/"], "--prefix can be given only once"),
+        (["--prefix", "/etcd-resize/health"], "belong to the stack"),
+        (["--prefix", "/a/", "--leases", "auto"], "leave out --leases"),
+        (["--prefix", "/a/", "ClusterSize=3"], "leave out ClusterSize=3"),
+        (["--prefix", "/a/", "--termination-protection", "on"], "leave out --termination-protection"),
+        (["--prefix", "/a/", "--stack", "typo"], "there is no stack typo in eu-west-1"),
+    ],
+)
+def test_invalid_arguments_get_one_message_and_never_start_a_full_restore(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
+) -> None:
+    assert main([*RESTORE, "--yes", *arguments]) == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert message in line
+    assert function.requests == []
+
+
+@pytest.mark.parametrize("snapshot", ["s3://bucket", "s3://bucket/etcd/", "backups/monday.db"])
+def test_snapshot_must_be_one_object_in_s3(capsys: pytest.CaptureFixture[str], snapshot: str) -> None:
+    assert main(["restore", snapshot, "--prefix", "/a/"]) == 1
+    assert "needs the URI of one snapshot" in capsys.readouterr().err
+
+
+def test_earlier_release_is_told_to_deploy_first(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
+) -> None:
+    function.responses = [CommandError("not an event of CloudFormation", "invalid")]
+    assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
+    assert "this stack runs an earlier release" in capsys.readouterr().err
+
+
+def test_dry_run_continues_an_unfinished_comparison_and_writes_nothing(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
+) -> None:
+    unfinished = to_dict(replace(PLAN, next_key="L2E="))
+    function.responses = [BEGUN, {"Plan": unfinished}, COMPARED]
+    assert main([*RESTORE, "--prefix", "/a/\udcff", "--dry-run", "--yes"]) == 0
+    assert [request["action"] for request in function.requests] == ["begin", "compare", "compare"]
+    assert function.requests[-1]["plan"] == unfinished
+    assert decode_key(function.requests[-1]["prefix"]) == b"/a/\xff"
+    printed = capsys.readouterr().out
+    assert [line.strip() for line in printed.splitlines()][1:10] == [
+        "2,003 keys compared",
+        "2,001  missing: will be written",
+        "/a/1",
+        "/a/[red]2",
+        "and 1,999 more",
+        "1  different: kept, unless you add --overwrite",
+        "/a/3",
+        "0  equal",
+        "0  only in the cluster: kept",
+    ]
+    assert "an old sync or failover key" in printed
+    assert "not atomic" in printed
+
+
+def test_obstacle_is_reported_after_the_preview_and_before_the_question(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
+) -> None:
+    function.responses = [BEGUN, {**COMPARED, "Obstacle": "the keys do not fit"}]
+    assert main([*RESTORE, "--prefix", "/a/"]) == 1
+    printed, error = capsys.readouterr()
+    assert ("2,001  missing" in printed, "Type the name" in printed) == (True, False)
+    assert error == "the keys do not fit\n"
+
+
+def test_plan_without_writes_asks_nothing(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
+) -> None:
+    function.responses = [BEGUN, {**COMPARED, "Plan": to_dict(replace(EMPTY_PLAN, next_key=None))}]
+    assert main([*RESTORE, "--prefix", "/a/"]) == 0
+    assert capsys.readouterr().out.endswith("There is no key to write: nothing has changed.\n")
+
+
+def test_writes_continue_until_the_last_batch_and_skipped_keys_are_named(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    finished = PrefixRestoreProgress("", 2, 2000, too_large=KeyTally(1, ("/a/large",)))
+    function.responses = [BEGUN, COMPARED, HALF_WRITTEN, {"Progress": to_dict(finished)}]
+    monkeypatch.setattr("sys.stdin", io.StringIO("etcd\n"))
+    assert main([*RESTORE, "--prefix", "/a/"]) == 0
+    assert function.requests[-1]["progress"] == HALF_WRITTEN["Progress"]
+    printed = capsys.readouterr().out
+    assert "2,000 of 2,001 keys restored\nRestored 2,000 keys.\n" in printed
+    assert printed.endswith(" /a/large\n")
+
+
+@pytest.mark.parametrize("failure", [KeyboardInterrupt(), {"Refused": "the cluster has no quorum"}])
+def test_failure_between_batches_says_how_to_continue(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], failure: object
+) -> None:
+    function.responses = [BEGUN, COMPARED, HALF_WRITTEN, failure]
+    assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
+    assert prefix_restore.RESUME_ADVICE in capsys.readouterr().err

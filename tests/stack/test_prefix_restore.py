@@ -1,0 +1,93 @@
+"""Run the commands of the runbook's section "Keys were deleted by mistake" against a stack."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.etcd.client import create_client
+from etcd_resize.model.key_values import encode_key
+from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY, PrefixRestoreRequest
+from etcd_resize.model.serialization import to_dict
+from playground.client.local import Playground
+from playground.load.world import World
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.permissions import Role, read_aws_calls
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+
+RESTORE_COMMANDS, OVERWRITE_COMMANDS, READ_HISTORY_COMMANDS = read_command_blocks("docs/operations.md")[
+    "Keys were deleted by mistake"
+]
+EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
+DELETED, CHANGED, OTHER = b"/config/orders/deleted", b"/config/orders/changed", b"/config/billing/deleted"
+
+
+@pytest.mark.parametrize(
+    "tls", [pytest.param("on", marks=pytest.mark.ci), pytest.param("off", marks=pytest.mark.long)]
+)
+def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path, tls: str
+) -> None:
+    world = new_world(playground, f"keys{tls}")
+    world.tls = tls == "on"
+    world.resize(1, Tls=tls)
+    shell, machines = DocShell(world, tmp_path), world.fingerprint_machines()
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=30) as etcd:
+
+        def read_values() -> dict[bytes, bytes]:
+            return {pair.key: pair.value for pair in etcd.get_prefix_response("/config/").kvs}
+
+        for key in (DELETED, CHANGED, OTHER):
+            revision = etcd.put(key, "confidential-old").header.revision
+        (snapshot,) = shell.run_commands(["etcd-resize snapshot"]).split()
+        etcd.delete_prefix("/config/")
+        etcd.put(CHANGED, "confidential-new")
+        uri, confirmation, started_at = {EXAMPLE_SNAPSHOT_URI: snapshot}, f"{world.stack}\n", time.time()
+
+        printed = shell.run_commands([f"! {OVERWRITE_COMMANDS[0]}"], uri, answers="no\n")
+        assert f"1  missing: will be written\n             {DELETED.decode()}\n" in printed
+        assert printed.endswith("to write 2 keys: nothing was changed\n")
+        assert read_values() == {CHANGED: b"confidential-new"}
+
+        printed += shell.run_commands(RESTORE_COMMANDS, uri, answers=confirmation)
+        assert printed.endswith("Restored 1 key.\n")
+        assert read_values() == {CHANGED: b"confidential-new", DELETED: b"confidential-old"}
+
+        printed += shell.run_commands(OVERWRITE_COMMANDS, uri, answers=confirmation)
+        assert read_values() == {CHANGED: b"confidential-old", DELETED: b"confidential-old"}
+        (backup,) = re.findall(r"The present values are saved in (\S+)", printed)
+        printed += shell.run_commands([f"{OVERWRITE_COMMANDS[0]} --yes"], {EXAMPLE_SNAPSHOT_URI: backup})
+        assert read_values() == {CHANGED: b"confidential-new", DELETED: b"confidential-old"}
+
+    provider = Role.from_stack(playground, world.stack, "Provider")
+    batch_calls = [
+        call
+        for call in read_aws_calls(playground, started_at)
+        if re.search(r"/restore/keys-\w+/\w{64}$", call.resource)
+    ]
+    assert batch_calls
+    assert [call for call in batch_calls if not provider.find_allowing_grants(call)] == []
+    logs = shell.run_commands(["etcd-resize logs resize", "etcd-resize logs inside"])
+    assert "1 of 1 keys are restored" in logs
+    assert "confidential" not in printed + logs
+    assert "/config/" not in logs
+    assert world.fingerprint_machines() == machines
+
+    request = PrefixRestoreRequest(
+        f"{world.stack}/stacks/{world.stack}", "0" * 32, "begin", "", encode_key(b"/config/"), snapshot
+    )
+    response = playground.invoke_function(
+        world.stack, "Provider", {PREFIX_RESTORE_EVENT_KEY: to_dict(request)}
+    )
+    assert response["Refused"].startswith("the request does not prove access")
+
+    history = shell.run_commands(
+        ['eval "$(etcd-resize connect)"', *READ_HISTORY_COMMANDS], {"1234": str(revision)}
+    )
+    assert f"{CHANGED.decode()}\nconfidential-old\n" in history

@@ -1,0 +1,70 @@
+"""Test the decisions of ``etcd-resize restore --prefix`` that a real etcd is too slow to provoke."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from etcd_resize.model.key_values import GuardedWrite, deserialize_writes, group_writes, serialize_writes
+from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize.model.prefix_restore import Batch, KeyTally
+from etcd_resize.planning import prefix_restore
+
+EDGE_BYTES = st.lists(st.sampled_from([0, 1, 47, 254, 255]), min_size=1, max_size=4).map(bytes)
+WRITES = st.lists(st.builds(GuardedWrite, EDGE_BYTES, st.binary(), st.integers(0, 2**63 - 1)))
+
+
+def build_view(size: int, in_use: int, *alarms: str) -> ClusterView:
+    """Build a cluster whose second member has a database of this size, and whose first member is empty."""
+    members = (
+        Member(1, "etcd-1", ("http://10.0.0.1:2380",), health=Health(serving=True, reachable=True)),
+        Member(
+            2,
+            "etcd-2",
+            ("http://10.0.0.2:2380",),
+            health=Health(serving=True, reachable=True, db_size=size, db_in_use=in_use),
+        ),
+    )
+    return ClusterView(1, members, has_quorum=True, alarms=alarms)
+
+
+@pytest.mark.parametrize(
+    ("size", "in_use", "fits"),
+    [(400, 400, True), (500, 500, False), (800, 400, True), (900, 100, False), (500, 0, False)],
+    ids=["room", "full", "free pages", "only free pages", "use unknown"],
+)
+def test_every_member_needs_room_within_its_own_quota(size: int, in_use: int, *, fits: bool) -> None:
+    batches = [Batch("", 1, 100)] * 5
+    obstacle = prefix_restore.find_write_obstacle(
+        build_view(size, in_use), batches, {"10.0.0.2": 1000}, 10**6
+    )
+    assert (obstacle is None) == fits
+
+
+@pytest.mark.parametrize("alarm", ["NOSPACE on etcd-2", "CORRUPT on etcd-2"])
+def test_alarm_is_an_obstacle_only_if_there_is_something_to_write(alarm: str) -> None:
+    view = build_view(1, 1, alarm)
+    assert alarm in str(prefix_restore.find_write_obstacle(view, [Batch("", 1, 1)], {}, 1000))
+    assert prefix_restore.find_write_obstacle(view, [], {}, 1000) is None
+
+
+def test_tally_names_only_the_first_keys_and_truncates_long_names() -> None:
+    tally = prefix_restore.add_to_tally(KeyTally(), ["/größe\n".encode(), b"x" * 1000])
+    tally = prefix_restore.add_to_tally(tally, [b"a"] * 10)
+    assert tally == KeyTally(12, ("/größe\\n", "x" * 200 + "...", "a", "a", "a"))
+
+
+@given(EDGE_BYTES, EDGE_BYTES)
+def test_range_contains_exactly_the_keys_with_the_prefix(prefix: bytes, suffix: bytes) -> None:
+    end = prefix_restore.compute_range_end(prefix)
+    for key in (suffix, prefix + suffix, prefix[:-1] + suffix):
+        assert (prefix <= key and (end == b"\0" or key < end)) == key.startswith(prefix)
+
+
+@given(WRITES)
+def test_batches_keep_their_limits_and_lose_no_write(writes: list[GuardedWrite]) -> None:
+    groups = [*group_writes(writes, 3, 20)]
+    assert [write for group in groups for write in deserialize_writes(serialize_writes(group))] == writes
+    assert all(len(group) <= 3 for group in groups)
+    assert all(len(group) == 1 or sum(write.size for write in group) <= 20 for group in groups)
