@@ -296,6 +296,10 @@ bench-status: tools ## compare etcd-resize status with the last release, and tim
 bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
 	@$(PY) -m bench.snapshot_check $(OPTIONS)
 
+.PHONY: bench-prefix-restore
+bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
+	@$(PY) -m bench.prefix_restore $(OPTIONS)
+
 .PHONY: bench-patroni
 bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 10 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going etcd-versions
