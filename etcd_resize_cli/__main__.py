@@ -166,12 +166,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     _add_snapshot_options(command("snapshot", "take a snapshot"))
     restore = command("restore", "restore a snapshot or some of its keys, or create a new stack from it")
-    restore.add_argument(
-        "snapshot",
-        metavar="SNAPSHOT",
-        help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
-    )
-    _add_prefix_restore_options(restore)
+    _add_restore_source_arguments(restore)
     _add_client_actions(command("client", "give each application its own certificate"), common)
     _add_user_actions(command("user", "give each database its own user in etcd"), common)
     command("defragment", "defragment the database of each member")
@@ -292,8 +287,13 @@ def _add_snapshot_options(snapshot: argparse.ArgumentParser) -> None:
     snapshot.add_argument("--check", action="store_true", help="also verify the snapshot with a test restore")
 
 
-def _add_prefix_restore_options(restore: argparse.ArgumentParser) -> None:
-    """Add the options with which ``etcd-resize restore`` restores only some keys."""
+def _add_restore_source_arguments(restore: argparse.ArgumentParser) -> None:
+    """Add the arguments that choose what ``etcd-resize restore`` restores: a snapshot, or only some of its keys."""
+    restore.add_argument(
+        "snapshot",
+        metavar="SNAPSHOT",
+        help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
+    )
     restore.add_argument(
         "--prefix",
         action="append",  # A repeated option is an error, instead of silently replacing the first one.
