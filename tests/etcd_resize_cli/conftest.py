@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 from etcd_resize_cli.deployment import preflight, service_roles
+from tests.support.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True)
@@ -16,3 +19,10 @@ def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the preflight checks, which test_quota.py and tests/stack/test_preflight.py cover."""
     monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])
+
+
+@pytest.fixture
+def fast_fake_stacks() -> Iterator[None]:
+    """Speed up a test that creates fake stacks, in the same way as in tests/unit."""
+    with speed_up_fake_stacks():
+        yield

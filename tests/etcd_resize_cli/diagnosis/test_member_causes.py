@@ -22,6 +22,8 @@ from tests.support import fake_etcd
 from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
 from tests.support.fake_etcd import FakeGateway
 
+pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
+
 MIB, GIB = 1024**2, 1024**3
 FULL_DISK = {"disk_free_bytes": 0, "disk_total_bytes": 20 * GIB}
 DAMAGED_LOG = {"fatal_error": "walpb: crc mismatch"}

@@ -30,6 +30,8 @@ from etcd_resize_cli.zones.placement import Layout, Subnet
 from tests.support.failure_scenarios import MonitoredStack
 from tests.support.zone_layouts import build_layout
 
+pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
+
 NOW = 1_700_000_000.0
 NO_CAPACITY = (
     "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested (b)."
