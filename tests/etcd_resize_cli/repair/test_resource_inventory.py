@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
@@ -172,13 +173,16 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
 ) -> None:
     """If a policy kept CloudFormation from terminating the instance, its network interface would be left behind."""
     account, events = Mock(), list[str]()
-    states = iter(["shutting-down", "terminated"])
+    stack = replace(ROOT_STACK, outputs={"Provider": "the-provider"})
+    states = iter(["running", "shutting-down", "terminated"])
 
     def describe() -> dict[str, Any]:
         events.append(next(states))
-        return {"Reservations": [{"Instances": [{"State": {"Name": events[-1]}}]}]}
+        instance = {"State": {"Name": events[-1]}, "PrivateIpAddress": "10.0.0.2"}
+        return {"Reservations": [{"Instances": [instance]}]}
 
-    account.client().get_paginator().paginate = lambda **_: [describe()]
+    pages = {"describe_instances": describe, "describe_network_interfaces": lambda: {"NetworkInterfaces": []}}
+    account.client().get_paginator = lambda operation: Mock(paginate=lambda **_: [pages[operation]()])
     account.client().terminate_instances = lambda **_: events.append("terminate")
     monkeypatch.setattr("time.sleep", lambda _: None)
     monkeypatch.setattr(members, "disable_instance_protection", lambda *_: events.append("release"))
@@ -187,10 +191,10 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     )
     leftover = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
     (repair,) = cluster_repair.plan_cluster_repairs(
-        account, ROOT_STACK, Situation({"state": "healthy"}, [leftover])
+        account, stack, Situation({"state": "healthy"}, [leftover])
     )
     repair.perform()
-    assert events == ["release", "terminate", "shutting-down", "terminated", "delete the stack"]
+    assert events == ["release", "running", "terminate", "shutting-down", "terminated", "delete the stack"]
 
 
 @pytest.mark.parametrize("physical", ["Steps", "/aws/lambda/etcd-etcd-resize|Steps"])
