@@ -169,7 +169,7 @@ TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
 
 # Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy.
 .PHONY: test
-test: WORKERS := 3
+test test-ci: WORKERS := 3
 test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"
