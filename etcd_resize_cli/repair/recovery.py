@@ -24,7 +24,11 @@ from etcd_resize.model.recovery_preview import (
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, UNREACHABLE
-from etcd_resize.planning.fencing import check_recovery_can_leave_running, list_instances_to_fence
+from etcd_resize.planning.fencing import (
+    check_recovery_can_leave_running,
+    compute_min_voter_count,
+    list_instances_to_fence,
+)
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
@@ -418,7 +422,8 @@ class Recovery:
         operations = self._operations
         if not (unstopped := [*unstopped, *operations.instances.wait_for_terminations()]):
             return
-        earlier = list_instances_to_fence(operations.read_state())
+        state = operations.read_state()
+        earlier = list_instances_to_fence(state)
         if names := {instance.id: instance.member for instance in unstopped if instance.id not in earlier}:
             health, size = operations.fetch_health_report(), int(operations.stack.parameters["ClusterSize"])
             voters = (
@@ -426,10 +431,9 @@ class Recovery:
                 if health.get("recovering")
                 else sum(not member["learner"] for member in health.get("members", ()))
             )
+            old_size = min(voters or compute_min_voter_count(state), size)
             try:
-                self._console.print(
-                    check_recovery_can_leave_running(names, min(voters or size, size), self._abandon)
-                )
+                self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon))
             except Refused as reason:
                 raise CommandError(reason.full_message) from reason
         operations.instances.permit_automatic_stop(unstopped)

@@ -17,9 +17,25 @@ from etcd_resize.planning.recovery import SurvivingMembers
 ABANDONED_TAG = "etcd-resize:abandoned"
 """The tag without which the health function has no permission to stop an instance."""
 TWO_CLUSTERS_RISK = (
-    "They are enough for the quorum of the old cluster, so there may be two clusters with the same names. Clients that"
-    " reach the old one read outdated data, their writes there are lost, and two clients can hold the same lock"
+    "They may be enough for the quorum of the old cluster, so there may be two clusters with the same names. Clients"
+    " that reach the old one read outdated data, their writes there are lost, and two clients can hold the same lock"
 )
+
+
+def may_have_started_new_cluster(state: State) -> bool:
+    """Return whether a member may have started the cluster of a recovery that has not finished."""
+    can_resume = bool(state.checkpoint and state.checkpoint.can_resume)
+    return not state.cluster_id or (state.recovery.unfinished and not can_resume)
+
+
+def compute_min_voter_count(state: State) -> int:
+    """Return the smallest number of voters that the cluster can have according to the stored state.
+
+    Only a finished reconciliation proves that all members vote. During a resize, and from the start of a recovered
+    cluster until the next stack update, a single member may be the whole cluster.
+    """
+    is_settled = state.checkpoint.settled if state.checkpoint else state.settled
+    return len(state.members) if is_settled and not may_have_started_new_cluster(state) else 1
 
 
 def check_recovery_can_leave_running(
@@ -27,9 +43,9 @@ def check_recovery_can_leave_running(
 ) -> str:
     """Return the warning about instances that EC2 cannot stop, or raise Refused if the recovery must not go on.
 
-    ``unstopped`` maps the ID of each such instance to the name of its member. ``old_size`` is the number of voters in
-    the old cluster. ``abandoned`` contains the member names and the instance IDs that the user has given with
-    ``--abandon``.
+    ``unstopped`` maps the ID of each such instance to the name of its member. ``old_size`` is the smallest number of
+    voters that the old cluster can have. ``abandoned`` contains the member names and the instance IDs that the user
+    has given with ``--abandon``.
     """
     labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
     cause = f"EC2 cannot stop {labels}, so etcd may still run there"

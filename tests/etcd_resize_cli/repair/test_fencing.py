@@ -8,13 +8,19 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
-from etcd_resize.model.records import RecoveryCheckpoint
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
 from etcd_resize.planning.fencing import check_recovery_can_leave_running, list_instances_to_fence
 from etcd_resize_cli.diagnosis.findings import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.etcd_resize_cli.repair.test_recovery import count_writes, create_stack, get_host, get_instance
+from tests.etcd_resize_cli.repair.test_recovery import (
+    count_writes,
+    create_stack,
+    get_host,
+    get_instance,
+    interrupt_restore,
+)
 from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
 
 
@@ -103,3 +109,37 @@ def test_the_limit_is_one_less_than_the_old_quorum(size: int, tolerated: int) ->
     assert "too few" in check_recovery_can_leave_running(dict(instances[1:]), size, ())
     with pytest.raises(Refused, match="EC2 cannot stop"):
         check_recovery_can_leave_running(dict(instances), size, ())
+
+
+@pytest.mark.parametrize("phase", [BOOTSTRAPPING, JOINING])
+def test_the_only_voter_of_an_interrupted_recovery_is_no_minority(phase: str) -> None:
+    world = create_stack(3)
+    interrupt_restore(world, phase)
+    lose_zone(world, 1)
+    operations = SimulatedOperations(world)
+    with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
+        RepairWorkflow(operations, give_up=["etcd-1"]).run()
+    RepairWorkflow(operations, give_up=["etcd-1"], abandon=["etcd-1"]).run()
+    assert count_writes(world) == 2
+
+
+def test_the_only_voter_after_a_repair_without_replacements_is_no_minority() -> None:
+    world = create_stack(3)
+    snapshot = world.take_snapshot()
+    for number in (2, 3):
+        world.set_power(get_instance(world, number), is_powered=False)
+    lose_zone(world, 2, 3)
+    run_repair(world)
+    lose_zone(world, 1)
+    with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
+        Recovery(SimulatedOperations(world)).restore_snapshot(snapshot, dry_run=False)
+
+
+def test_a_minority_of_a_settled_cluster_is_left_running_although_no_member_answers() -> None:
+    world = create_stack(3)
+    for number in (1, 2):
+        get_host(world, number).has_crashed = True
+    lose_zone(world, 3)
+    operations = SimulatedOperations(world)
+    Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
+    assert "too few for the quorum of the old cluster" in operations.output.getvalue()

@@ -13,6 +13,7 @@ from rich.console import Console
 
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import progress
 from etcd_resize_cli.repair.recovery import Recovery
@@ -56,6 +57,21 @@ def repair(world: SimulatedStack, give_up: Collection[str] = ()) -> str:
     operations = SimulatedOperations(world)
     assert RepairWorkflow(operations, give_up=give_up).run().is_complete
     return operations.output.getvalue()
+
+
+def interrupt_restore(world: SimulatedStack, phase: str) -> None:
+    """Start a restore, and kill the function in this phase, as soon as the new cluster runs."""
+    old_cluster_id = world.etcd.cluster_id
+
+    def interrupt() -> None:
+        if world.state.recovery.phase == phase and world.etcd.cluster_id != old_cluster_id:
+            raise KeyboardInterrupt
+
+    world.before_side_effect = interrupt
+    with pytest.raises(KeyboardInterrupt):
+        Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
+    world.before_side_effect = lambda: None
+    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("cause", ["is_disk_full", "is_firewalled"])
