@@ -85,7 +85,7 @@ class Recovery:
         self._remaining_client_steps: list[str] = []
         """The lines that say what the user must do for etcd's clients once the recovery has succeeded."""
         self._abandon = abandon
-        self._unstopped_instances: list[str] = []
+        self._unstopped_instances: list[MemberInstance] = []
 
     # --- Repair ---
 
@@ -311,7 +311,12 @@ class Recovery:
                 "leases": self._leases,
                 "give_up": self._give_up,
                 "failed_sources": self._failed_sources,
-                "unstopped_instances": self._unstopped_instances,
+                "unstopped_instances": [instance.id for instance in self._unstopped_instances],
+                "abandoned_instances": [
+                    instance.id
+                    for instance in self._unstopped_instances
+                    if instance.id in self._abandon or instance.member in self._abandon
+                ],
                 **fields,
             }
         )
@@ -420,6 +425,7 @@ class Recovery:
         they belong to an even older cluster.
         """
         operations = self._operations
+        self._unstopped_instances = []
         if not (unstopped := [*unstopped, *operations.instances.wait_for_terminations()]):
             return
         state = operations.read_state()
@@ -437,7 +443,7 @@ class Recovery:
             except Refused as reason:
                 raise CommandError(reason.full_message) from reason
         operations.instances.permit_automatic_stop(unstopped)
-        self._unstopped_instances = [instance.id for instance in unstopped]
+        self._unstopped_instances = unstopped
 
 
 def _get_certain_summary(preview: RecoveryPreview | None) -> LeaseSummary | None:

@@ -40,3 +40,5 @@ class RecoveryRequest:
     """The members and snapshots from which this run of the command has already failed to start the cluster."""
     unstopped_instances: tuple[str, ...] = ()
     """The instances that EC2 could not stop. The command has decided that the recovery does not wait for them."""
+    abandoned_instances: tuple[str, ...] = ()
+    """Those of the ``unstopped_instances`` for which the user has accepted two clusters with ``--abandon``."""

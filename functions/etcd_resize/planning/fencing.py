@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.membership import DesiredMember, compute_quorum_size
 from etcd_resize.model.records import State
+from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.planning.recovery import SurvivingMembers
 
 ABANDONED_TAG = "etcd-resize:abandoned"
@@ -59,6 +60,25 @@ def check_recovery_can_leave_running(
         "run this again when their availability zone works, and no data is lost. To accept the risk instead, add"
         f" --abandon {','.join(sorted({*unstopped.values()}))}",
     )
+
+
+def find_instances_to_leave_running(
+    state: State, request: RecoveryRequest, failed_members: Collection[DesiredMember]
+) -> set[str]:
+    """Return the IDs of the instances for which a recovery does not wait when it stops the members.
+
+    The command has judged these instances as members of the old cluster. One that has answered since then may have
+    started or joined the new cluster, so it is left running only if the user has named it with ``--abandon``. One of
+    the ``failed_members`` is never left running, because it was told to start a cluster after the user's decision.
+    """
+    participants = {
+        managed.instance
+        for managed in state.members
+        if may_have_started_new_cluster(state)
+        and managed.identity.address not in state.recovery.abandoned_addresses
+        and managed.instance not in request.abandoned_instances
+    }
+    return {*request.unstopped_instances} - participants - {member.instance for member in failed_members}
 
 
 def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple[str, ...]:

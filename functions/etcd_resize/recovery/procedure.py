@@ -43,6 +43,7 @@ from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import recovery_phases as phases
+from etcd_resize.planning.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery_sources import indicates_damaged_data, indicates_host_problem
@@ -211,6 +212,9 @@ class _RecoveryProcedure:
     def _stop_members(self, _: phases.StopMembers) -> None:
         """Stop the etcd of all members, and wait until each has stopped or its instance is down."""
         commanded_instances = set[str]()
+        left_running = find_instances_to_leave_running(
+            self._stack.state, self._request, self._progress.failed_members
+        )
 
         def stop_member(step: StopEtcd) -> None:
             self._write_state_with_heartbeat(
@@ -222,9 +226,7 @@ class _RecoveryProcedure:
         survivors = self._executor.run_loop_until_done_or_out_of_time(
             self._executor.create_loop(None, {StopEtcd: stop_member}),
             self._poll_instances_and_write_heartbeat,
-            lambda survivors, _: plan_stop_members(
-                survivors, frozenset(commanded_instances), self._request.unstopped_instances
-            ),
+            lambda survivors, _: plan_stop_members(survivors, frozenset(commanded_instances), left_running),
         )
         self._observation, self._stopped_at = Observation(None, survivors), self._clock.monotonic()
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))

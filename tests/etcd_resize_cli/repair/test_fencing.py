@@ -21,6 +21,7 @@ from tests.etcd_resize_cli.repair.test_recovery import (
     get_instance,
     interrupt_restore,
 )
+from tests.support.recovery_stacks import request_recovery
 from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
 
 
@@ -143,3 +144,20 @@ def test_a_minority_of_a_settled_cluster_is_left_running_although_no_member_answ
     operations = SimulatedOperations(world)
     Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
     assert "too few for the quorum of the old cluster" in operations.output.getvalue()
+
+
+def test_a_member_that_answers_again_and_starts_the_new_cluster_is_not_left_running() -> None:
+    """The command has taken etcd-1 for a minority, but it is chosen, and then falls silent again."""
+    world = create_stack(3)
+    snapshot, old_cluster_id = world.take_snapshot(), world.etcd.cluster_id
+    synchronize = world.synchronize
+
+    def hide_the_new_cluster() -> None:
+        get_host(world, 1).is_firewalled = world.etcd.cluster_id != old_cluster_id
+        synchronize()
+
+    world.synchronize = hide_the_new_cluster  # type: ignore[method-assign]
+    for _ in range(2):  # The second invocation knows only the stored state.
+        reply = request_recovery(world, snapshot=snapshot, unstopped_instances=[get_instance(world, 1)])
+        assert "etcd-1 may still run" in reply["Refused"]
+    assert [line.split()[1] for line in world.etcd.history if line.startswith("begin ")] == ["etcd-1"]
