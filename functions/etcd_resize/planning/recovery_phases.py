@@ -254,13 +254,12 @@ def find_bootstrap_candidates(survivors: SurvivingMembers, progress: RecoveryPro
 def is_current_cluster_working(state: State, observation: Observation) -> bool:
     """Return whether the cluster that the stored state describes has a quorum.
 
-    Past the point of no return, a quorum of the old cluster does not count. Its members must be stopped again.
+    Past the point of no return, and after the recovery has ended, a quorum of the old cluster does not count. Its
+    members must be stopped again.
     """
     view, checkpoint = observation.view, state.checkpoint
     if not (view and view.has_quorum):
         return False
-    if not state.recovery.unfinished:
-        return True
     if state.cluster_id:
         return view.cluster_id == state.cluster_id
     return not (checkpoint and checkpoint.cluster_id == view.cluster_id)

@@ -76,7 +76,7 @@ class RecoveryObserver:
         """Read the cluster's members and health, and raise Refused if some members are outside this stack.
 
         Such members would continue as the old cluster after a recovery. The result is None if no member responds,
-        or if the members belong to different clusters.
+        if the members belong to different clusters, or if they belong to another cluster than the stored one.
 
         Raises LockedOut if a working cluster rejects the functions' user. Such a cluster must not be stopped, and a
         restore could not take its final snapshot.
@@ -108,7 +108,8 @@ class RecoveryObserver:
             hosts = {host for member in view.members for host in member.hosts}
             foreign_members = [url for url in foreign_members if parse_host(url) in hosts]
         check_no_foreign_members(foreign_members, has_quorum=has_quorum)
-        return view
+        # The instances that a recovery has abandoned may have formed their old cluster again.
+        return view if view and state.cluster_id in {0, view.cluster_id} else None
 
     def _get_client_urls_from_snapshot(self) -> list[str]:
         """Return the client URLs of the members that a snapshot lists.

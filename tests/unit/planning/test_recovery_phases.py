@@ -81,6 +81,7 @@ STATES = build_states_of_a_restore()
     [
         (IDLE, observe(RUNNING, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID), phases.ReportLostMembers),
         (IDLE, observe(RUNNING, InstanceStatus(), InstanceStatus()), phases.BeginRecovery),
+        (IDLE, observe(InstanceStatus(), RUNNING, RUNNING, cluster_id=NEW_CLUSTER_ID), phases.BeginRecovery),
         (STOPPING, observe(AT_REST, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID), phases.ResumeOldCluster),
         (STOPPED, ALL_STOPPED, phases.ResumeOldCluster),
         (RESUMING, observe(RUNNING, AT_REST, AT_REST), phases.ResumeOldCluster),

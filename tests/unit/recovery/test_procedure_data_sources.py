@@ -339,3 +339,11 @@ def test_preview_escapes_control_characters_and_truncates_long_lists() -> None:
     assert "Leases: 30 are revoked with their keys, 0 stay." in text
     assert "1          0  /a\\x1b[2J\\xff/1/\n" in text
     assert "10          0  10 more prefixes" in text
+
+
+def test_quorum_of_another_cluster_does_not_count_as_a_working_cluster() -> None:
+    world = create_damaged_stack(3)
+    snapshot = take_fake_snapshot(world, 50)
+    world.etcd.cluster_id += 1
+    assert not fetch_preview(world).has_quorum
+    assert not fetch_preview(world, snapshot=snapshot).has_quorum
