@@ -70,6 +70,12 @@ def find_members_with_data(state: State, survivors: SurvivingMembers) -> dict[st
     }
 
 
+def find_abandoned_members(state: State) -> set[str]:
+    """Return the names of the members that an earlier recovery has left behind, and that have not rejoined since."""
+    addresses = get_last_effective_recovery(state).abandoned_addresses
+    return {managed.name for managed in state.members if managed.identity.address in addresses}
+
+
 def find_members_with_unknown_data(state: State, survivors: SurvivingMembers) -> list[RecoverySource]:
     """Return the members whose instances still exist, but do not say what data they have.
 
@@ -97,15 +103,20 @@ def _describe_silence(survivors: SurvivingMembers, managed: ManagedMember) -> st
 
 
 def check_unknown_data_is_given_up(
-    source: RecoverySource | None, unusable_members: Iterable[RecoverySource], give_up: Collection[str]
+    source: RecoverySource | None,
+    unusable_members: Iterable[RecoverySource],
+    give_up: Collection[str],
+    abandoned_members: Collection[str] = (),
 ) -> None:
     """Raise Refused if a repair would discard data that may be intact, without the data of any member in its place.
 
     ``source`` is what the repair would start from, or None if there is nothing. A repair that starts from a member
-    needs no such consent. ``give_up`` names the members whose data the user has given up.
+    needs no such consent, unless that is one of the ``abandoned_members``, whose data is that of an earlier cluster.
+    ``give_up`` names the members whose data the user has given up.
     """
     unknown = [member for member in unusable_members if not member.is_damaged]
-    if (source and source.member) or all(member.member in give_up for member in unknown):
+    is_current_member = bool(source and source.member and source.member not in abandoned_members)
+    if is_current_member or all(member.member in give_up for member in unknown):
         return
     reasons = "; ".join(f"{member.member}: {member.problem}" for member in unknown)
     remedy = (

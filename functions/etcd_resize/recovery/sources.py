@@ -20,6 +20,7 @@ from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import PreparedData
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
+    find_abandoned_members,
     find_members_with_data,
     find_members_with_unknown_data,
     get_last_effective_recovery,
@@ -66,6 +67,10 @@ class RepairSources:
             members[name] = replace(members[name], problem=members[name].problem or "you have given it up")
         members |= {source.member: source for source in failed_sources if source.member in members}
         unusable = tuple(source for _, source in sorted(members.items()) if source.problem)
+        usable = [source for source in members.values() if not source.problem]
+        abandoned = find_abandoned_members(state)
+        # An abandoned member can have the highest revision, because etcd 3.4 does not bump it in a recovery.
+        candidates = [source for source in usable if source.member not in abandoned] or usable
         services = self._stack.services
         last_recovery = backfill_recovery_record(
             get_last_effective_recovery(state),
@@ -75,7 +80,7 @@ class RepairSources:
         try:
             sources, snapshot, lease_summary = (
                 self._preparation.restore_sources.choose_and_prepare_newest_source(
-                    [source for source in members.values() if not source.problem],
+                    candidates,
                     last_recovery,
                     {source.uri for source in failed_sources},
                 )
@@ -85,7 +90,9 @@ class RepairSources:
             raise
         # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
         if not any(source.member and not source.revision for source in sources):
-            check_unknown_data_is_given_up(next(iter(sources), None), unusable, self._request.give_up)
+            check_unknown_data_is_given_up(
+                next(iter(sources), None), unusable, self._request.give_up, abandoned
+            )
         return SourceRanking(tuple(sources), unusable, snapshot, lease_summary)
 
     def _read_member_revisions(self, state: State, survivors: SurvivingMembers) -> Iterator[RecoverySource]:

@@ -347,3 +347,26 @@ def test_quorum_of_another_cluster_does_not_count_as_a_working_cluster() -> None
     world.etcd.cluster_id += 1
     assert not fetch_preview(world).has_quorum
     assert not fetch_preview(world, snapshot=snapshot).has_quorum
+
+
+def create_stack_with_abandoned_member() -> FakeStack:
+    """Repair a cluster without etcd-3, whose instance then answers again with the highest revision."""
+    world = create_damaged_stack(3)
+    instance, abandoned = [*world.machines.items()][2]
+    terminate_members(world, 2, 3)
+    request_recovery(world, least=100)
+    world.instances.terminated.remove(instance)
+    world.machines[instance], abandoned.revision = abandoned, 2 * 10**9
+    world.kill(1)
+    return world
+
+
+def test_abandoned_member_replaces_unknown_data_only_if_that_is_given_up() -> None:
+    world = create_stack_with_abandoned_member()
+    del world.machines[next(iter(world.machines))]
+    assert request_recovery(world, "run-2", check=True)["Refused"].endswith("--give-up etcd-1")
+    assert fetch_preview(world, give_up=["etcd-1"]).sources[0].member == "etcd-3"
+
+
+def test_abandoned_member_does_not_win_over_a_member_of_the_current_cluster() -> None:
+    assert fetch_preview(create_stack_with_abandoned_member()).sources[0].member == "etcd-1"
