@@ -235,7 +235,8 @@ class Recovery:
         description, uri = operations.describe_snapshot(uri), operations.copy_snapshot_for_restore(uri)
         check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True, pause_patroni=True)
         preview = self._parse_preview(check_response)
-        if preview and preview.has_quorum and not preview.legacy_members:
+        promises_final_snapshot = bool(preview and preview.has_quorum and not preview.legacy_members)
+        if promises_final_snapshot:
             operations.check_final_snapshot_upload_allowed()
         summary, users = _get_certain_summary(preview), check_response.get("Users", "")
         lines = [
@@ -254,9 +255,10 @@ class Recovery:
         self._remaining_client_steps = [
             *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
         ]
-        return str(
-            self._invoke_recovery_until_finished(snapshot=uri, **_build_patroni_terms(summary))["Replace"]
+        response = self._invoke_recovery_until_finished(
+            snapshot=uri, requires_final_snapshot=promises_final_snapshot, **_build_patroni_terms(summary)
         )
+        return str(response["Replace"])
 
     def replace_lost_members(self, lost_members: str) -> None:
         """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned.

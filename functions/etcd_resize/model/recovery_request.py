@@ -42,3 +42,5 @@ class RecoveryRequest:
     """The instances that EC2 could not stop. The command has decided that the recovery does not wait for them."""
     abandoned_instances: tuple[str, ...] = ()
     """Those of the ``unstopped_instances`` for which the user has accepted two clusters with ``--abandon``."""
+    requires_final_snapshot: bool = False
+    """Whether the command has promised the user a last snapshot, so that a restore must not go on without one."""

@@ -232,12 +232,17 @@ class _RecoveryProcedure:
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))
 
     def _take_final_snapshot(self, _: phases.TakeFinalSnapshot) -> None:
-        """Save the members' data. A failure ends the restore only if the cluster was working before it."""
+        """Save the members' data. A failure ends the restore if the cluster was working, or if this was promised."""
         try:
             self._preparation.take_final_snapshot(self._observation.survivors, self._old_view)
         except (Refused, Retryable) as reason:
             if self._stack.state.recovery.paused_instances:
                 raise reason.with_context("cannot take the last snapshot") from reason
+            if self._request.requires_final_snapshot or (self._old_view and self._old_view.has_quorum):
+                raise reason.with_context(
+                    f"cannot take the last snapshot, so nothing was restored (if the cluster stays down,"
+                    f" {REPAIR_COMMAND} starts it with its data)"
+                ) from reason
             logger.warning("there is no last snapshot: %s", reason)
         self._progress = replace(self._progress, needs_final_snapshot=False)
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
@@ -295,3 +296,24 @@ def test_slow_step_prints_progress_without_a_terminal(monkeypatch: pytest.Monkey
         while not output.getvalue():
             time.sleep(0.01)
     assert output.getvalue().startswith("  copying the snapshot (")
+
+
+@pytest.mark.parametrize("loses_quorum", [False, True])
+def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*, loses_quorum: bool) -> None:
+    world = create_stack(3)
+    interrupt_restore(world, JOINING)
+    assert world.write()
+    host = get_host(world, 1)
+    host.machine.unsendable = True
+
+    def answer(prompt: str) -> bool:
+        host.has_crashed = loses_quorum
+        world.synchronize()
+        return "a last snapshot keeps each write" in prompt
+
+    with pytest.raises(CommandError, match="cannot take the last snapshot"):
+        Recovery(SimulatedOperations(world, answer)).restore_snapshot(
+            world.bucket.snapshots[0], dry_run=False
+        )
+    repair(world)
+    assert count_writes(world) == 3
