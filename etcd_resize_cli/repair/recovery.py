@@ -29,7 +29,7 @@ from etcd_resize.planning.fencing import (
     compute_min_voter_count,
     list_instances_to_fence,
 )
-from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery import SurvivingMembers, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
     find_members_with_unknown_data,
@@ -414,7 +414,7 @@ class Recovery:
         ]
         to_stop = []
         for instance, status in control.read_statuses(running).items():
-            if status.state != READY or instance.member in excluded_members:
+            if mark_unknown_if_unwritable(status).state != READY or instance.member in excluded_members:
                 reason = "does not answer" if status.state == UNREACHABLE else "cannot take part"
                 self._console.print(f"{instance.label} {reason}, so it is stopped.")
                 to_stop.append(instance)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
@@ -11,7 +11,7 @@ from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, c
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, InstanceStatus
+from etcd_resize.model.specs import READY, UNKNOWN, InstanceStatus
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
@@ -23,6 +23,8 @@ FIRST_RELEASE_WITH_STOP = (0, 5, 0)
 """The first release whose instances support the command to stop etcd."""
 MAX_SNAPSHOT_CANDIDATES = 3
 """The maximum number of snapshots that a repair tries if the newest ones cannot be restored."""
+MIN_AGENT_FREE_BYTES = 1_000_000
+"""With less free space on the system's file system, an agent cannot be expected to write its own files."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +64,19 @@ class SurvivingMembers:
             for managed in self.responding_members
             if not self.get_instance_status(managed).upload
         )
+
+
+def mark_unknown_if_unwritable(status: InstanceStatus) -> InstanceStatus:
+    """Return the status with the state ``UNKNOWN`` if the instance's disk keeps its agent from stopping etcd.
+
+    The agent refuses the command to stop if it cannot write. A recovery therefore treats such an instance like a silent
+    one: its data is unknown, and the command stops it through EC2.
+    """
+    is_full = status.root_disk_free_bytes is not None and status.root_disk_free_bytes < MIN_AGENT_FREE_BYTES
+    is_unwritable = is_full or status.disk_free_inodes == 0 or status.disk_read_only
+    if status.state != READY or status.stopped or not is_unwritable:
+        return status
+    return replace(status, state=UNKNOWN, last_message="the disk is full or read-only")
 
 
 def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMembers) -> bool:

@@ -14,7 +14,7 @@ from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.specs import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.planning.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery import SurvivingMembers
 
@@ -183,7 +183,16 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
 
     The attempt would fail on each of them, and their data would stay intact. Older agents do not report their disks.
     """
-    candidates = [managed for managed in survivors.responding_members if managed.name not in give_up]
+    # The observer reports an instance whose agent cannot write in the state UNKNOWN.
+    candidates = [
+        managed
+        for managed in survivors.members
+        if managed.name not in give_up
+        and (
+            (status := survivors.get_instance_status(managed)).state == READY
+            or (status.state == UNKNOWN and _is_disk_unwritable(status))
+        )
+    ]
     if not candidates or not all(
         _is_disk_unwritable(survivors.get_instance_status(managed)) for managed in candidates
     ):

@@ -14,7 +14,12 @@ from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import READY
-from etcd_resize.planning.recovery import SurvivingMembers, find_running_members, find_too_old_to_stop_error
+from etcd_resize.planning.recovery import (
+    SurvivingMembers,
+    find_running_members,
+    find_too_old_to_stop_error,
+    mark_unknown_if_unwritable,
+)
 from etcd_resize.planning.recovery_phases import Observation
 from etcd_resize.recovery.preparation import DataPreparation
 
@@ -64,7 +69,8 @@ class RecoveryObserver:
     def read_instance_statuses(self, state: State) -> SurvivingMembers:
         """Return the status of each member's instance, and EC2's state of the instances that are not ready."""
         services = self._stack.services
-        statuses = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
+        reported = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
+        statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
         ec2_states = {
             managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance).state
             for managed in state.members

@@ -11,9 +11,12 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from etcd_resize.errors import Refused
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import progress
@@ -317,3 +320,35 @@ def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*
         )
     repair(world)
     assert count_writes(world) == 3
+
+
+@pytest.mark.parametrize(
+    "disk", [{"disk_read_only": True}, {"disk_free_bytes": 0, "root_disk_free_bytes": 0}]
+)
+@pytest.mark.parametrize("command", ["repair", "restore"])
+def test_one_unwritable_disk_does_not_block_a_recovery(
+    monkeypatch: pytest.MonkeyPatch, command: str, disk: dict[str, Any]
+) -> None:
+    world = create_stack(3)
+    world.destroy(get_instance(world, 1))
+    host, build_status, send_command = get_host(world, 2), world._build_status, world.send_command
+    host.has_crashed = True
+
+    def report_disk(identity: Identity) -> InstanceStatus:
+        status = build_status(identity)
+        return replace(status, **disk) if identity == host.machine.identity and host.is_powered else status
+
+    def refuse_stop(identity: Identity, text: str) -> None:
+        if identity == host.machine.identity and text.startswith("REST\n"):
+            raise Refused("the disk is full or read-only", "replace this member")
+        send_command(identity, text)
+
+    monkeypatch.setattr(world, "_build_status", report_disk)
+    monkeypatch.setattr(world, "send_command", refuse_stop)
+    world.synchronize()
+    recovery = Recovery(SimulatedOperations(world))
+    if command == "repair":
+        assert recovery.recover_quorum({"recovering": True}) == "etcd-1, etcd-2"
+    else:
+        assert recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False) == "etcd-1, etcd-2"
+    assert (host.is_powered, count_writes(world)) == (False, 2 if command == "repair" else 1)
