@@ -172,7 +172,8 @@ class Instances:
         state, zone = response[0]["InstanceState"]["Name"], response[0].get("AvailabilityZone", "")
         dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
         stop_date = min(dates, default="an unspecified date" if events else "")
-        return Ec2Status(TERMINATED if state == "shutting-down" else state, stop_date, zone)
+        is_shutting_down = state == "shutting-down"
+        return Ec2Status(TERMINATED if is_shutting_down else state, stop_date, zone, is_shutting_down)
 
     def list_failed_zones(self) -> frozenset[str]:
         """Return the names of the availability zones that EC2 reports as impaired or unavailable."""

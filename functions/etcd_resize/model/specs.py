@@ -217,6 +217,8 @@ class Ec2Status:
     """The date on which AWS will stop the instance, or empty if no stop is scheduled."""
     zone: str = ""
     """The name of the instance's availability zone, or empty if EC2 no longer knows the instance."""
+    is_shutting_down: bool = False
+    """Whether the state ``terminated`` is not reached yet. In a zone that has failed, the instance may still run."""
 
 
 @dataclass(frozen=True)

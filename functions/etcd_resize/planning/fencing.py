@@ -88,6 +88,7 @@ def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple
         managed.instance
         for managed in survivors.members
         if not (survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed))
+        or survivors.ec2_states.get(managed.instance) == "shutting-down"
     }
     return tuple(sorted(running | ({*state.recovery.unstopped_instances} - current)))
 

@@ -71,10 +71,14 @@ class RecoveryObserver:
         services = self._stack.services
         reported = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
         statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
-        ec2_states = {
-            managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance).state
+        ec2_statuses = {
+            managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance)
             for managed in state.members
             if statuses[managed.identity].state != READY and managed.instance
+        }
+        ec2_states = {
+            instance: "shutting-down" if status.is_shutting_down else status.state
+            for instance, status in ec2_statuses.items()
         }
         return SurvivingMembers(state.members, statuses, ec2_states)
 

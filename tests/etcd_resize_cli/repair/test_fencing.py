@@ -161,3 +161,20 @@ def test_a_member_that_answers_again_and_starts_the_new_cluster_is_not_left_runn
         reply = request_recovery(world, snapshot=snapshot, unstopped_instances=[get_instance(world, 1)])
         assert "etcd-1 may still run" in reply["Refused"]
     assert [line.split()[1] for line in world.etcd.history if line.startswith("begin ")] == ["etcd-1"]
+
+
+def test_status_warns_of_an_instance_that_hangs_in_its_termination(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(3)
+    hanging, get_state = get_instance(world, 3), world.instances.get_state_and_scheduled_stop
+    for number in (2, 3):
+        world.destroy(get_instance(world, number))
+    monkeypatch.setattr(
+        world.instances,
+        "get_state_and_scheduled_stop",
+        lambda instance: replace(get_state(instance), is_shutting_down=instance == hanging),
+    )
+    assert request_recovery(world) == {"Replace": "etcd-2, etcd-3"}
+    situation = SimulatedOperations(world).observe_cluster()
+    assert "unfenced" not in list_problem_kinds(world)
+    instances = [replace(it, state="shutting-down") if it.id == hanging else it for it in situation.instances]
+    assert diagnose_problems(replace(situation, instances=instances))[0].kind == "unfenced"

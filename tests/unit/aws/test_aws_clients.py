@@ -486,7 +486,7 @@ def build_instance_status(state: str, *events: tuple[str, str, int]) -> dict[str
         ([], Ec2Status(TERMINATED)),
         ([build_instance_status("running")], Ec2Status("running")),
         ([build_instance_status("stopped")], Ec2Status("stopped")),
-        ([build_instance_status("shutting-down")], Ec2Status(TERMINATED)),
+        ([build_instance_status("shutting-down")], Ec2Status(TERMINATED, is_shutting_down=True)),
         (
             [
                 build_instance_status(
