@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.planning.links import NETWORK_REMEDY
 from etcd_resize_cli.diagnosis import summary
@@ -43,11 +44,8 @@ def plan_next_restart(report: HealthReport, names: Sequence[str]) -> RestartBatc
     """
     if summary.is_login_rejected(report):  # All members would count as down, and restart together.
         return RestartRefusal("; ".join(report["problems"]))
-    if removed := " ".join(name for name in names if summary.is_member_removed(report, name)):
-        # A removed member's data could form a second cluster.
-        return RestartRefusal(
-            f"{removed}: no longer a member of the cluster. Run etcd-resize replace {removed}"
-        )
+    if refusal := _check_still_members(report, names):
+        return refusal
     down = tuple(name for name in names if not summary.is_member_healthy(report, name))
     batch = down or (names[0],)
     if not report.get("has_quorum"):
@@ -60,6 +58,21 @@ def plan_next_restart(report: HealthReport, names: Sequence[str]) -> RestartBatc
         return RestartBatch(down)
     # A member that is not healthy may still vote, so such members restart one at a time if the others are too few.
     return _check_quorum_without(report, batch[0]) or RestartBatch(batch[:1])
+
+
+def _check_still_members(report: HealthReport, names: Sequence[str]) -> RestartRefusal | None:
+    """Return a refusal if one of these members no longer belongs to the cluster, and otherwise None."""
+    if removed := " ".join(name for name in names if summary.is_member_removed(report, name)):
+        # A removed member's data could form a second cluster.
+        return RestartRefusal(
+            f"{removed}: no longer a member of the cluster. Run etcd-resize replace {removed}"
+        )
+    if abandoned := " ".join(name for name in names if name in report.get("abandoned", ())):
+        return RestartRefusal(
+            f"{abandoned}: left behind by a repair or restore, so a restart could bring the old cluster back."
+            f" Restart only the other members, or run {REPAIR_COMMAND}"
+        )
+    return None
 
 
 def _can_others_form_quorum(report: HealthReport, names: Collection[str]) -> bool:

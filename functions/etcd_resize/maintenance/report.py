@@ -679,6 +679,11 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "refreshing": report.refreshing.step_text if report.refreshing else "off",
         "recovering": observed.state.recovery.unfinished,
         "unstopped": list_instances_to_fence(observed.state),
+        "abandoned": [
+            managed.name
+            for managed in observed.state.members
+            if managed.identity.address in observed.state.recovery.abandoned_addresses
+        ],
         "problems": [*map(str, report.problems)],
         "warnings": [*map(str, warnings)],
         "findings": {

@@ -14,6 +14,7 @@ from etcd_resize_cli.diagnosis.findings import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
 from tests.etcd_resize_cli.repair.test_recovery import (
     count_writes,
     create_stack,
@@ -178,3 +179,15 @@ def test_status_warns_of_an_instance_that_hangs_in_its_termination(monkeypatch: 
     assert "unfenced" not in list_problem_kinds(world)
     instances = [replace(it, state="shutting-down") if it.id == hanging else it for it in situation.instances]
     assert diagnose_problems(replace(situation, instances=instances))[0].kind == "unfenced"
+
+
+def test_restart_without_a_quorum_refuses_the_members_that_a_recovery_has_abandoned() -> None:
+    world = create_stack(3)
+    lose_zone(world, 2, 3)
+    run_repair(world, "etcd-2", "etcd-3")
+    world.set_power(get_instance(world, 1), is_powered=False)
+    report = SimulatedOperations(world).fetch_health_report()
+    refusal = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3"])
+    assert isinstance(refusal, RestartRefusal)
+    assert refusal.reason.startswith("etcd-2 etcd-3: left behind")
+    assert plan_next_restart(report, ["etcd-1"]) == RestartBatch(("etcd-1",))
