@@ -46,6 +46,18 @@ def indicates_host_problem(output: str) -> bool:
     return bool(_HOST_PROBLEM_PATTERN.search(output))
 
 
+def describe_unreadable_database(name: str, status: InstanceStatus) -> RecoverySource:
+    """Describe a member whose agent cannot read the revision of its database.
+
+    The agent reports that in the same way for a damaged file and for a failing volume. The data therefore counts as
+    damaged only if etcd's own output says so, and nothing points to the disk. Otherwise it is unknown.
+    """
+    output = f"{status.fatal_error or ''} {status.last_message}"
+    if indicates_damaged_data(output) and not _is_disk_unwritable(status):
+        return RecoverySource(name, problem="its database file is missing or damaged", is_damaged=True)
+    return RecoverySource(name, problem="its database file is missing or cannot be read")
+
+
 def get_last_effective_recovery(state: State) -> RecoveryRecord:
     """Return the record that says which snapshots and which members have discarded data.
 

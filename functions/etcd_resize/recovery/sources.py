@@ -15,19 +15,18 @@ from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.model.specs import InstanceStatus, RestoreSnapshot
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import PreparedData
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
+    describe_unreadable_database,
     find_abandoned_members,
     find_members_with_data,
     find_members_with_unknown_data,
     get_last_effective_recovery,
 )
 from etcd_resize.recovery.preparation import DataPreparation
-
-_UNREADABLE_DATABASE = "its database file is missing or is not a database"
 
 
 @dataclass(frozen=True)
@@ -102,19 +101,21 @@ class RepairSources:
             name, status = managed.name, survivors.get_instance_status(managed)
             if name not in members:
                 if status.stopped and status.joined and not status.revision:
-                    yield RecoverySource(name, problem=_UNREADABLE_DATABASE, is_damaged=True)
+                    yield describe_unreadable_database(name, status)
             elif status.stopped or not status.upload:
                 yield RecoverySource(name, revision=status.revision)
             else:
-                yield self._read_revision_of_running_member(managed.desired)
+                yield self._read_revision_of_running_member(managed.desired, status)
 
-    def _read_revision_of_running_member(self, member: DesiredMember) -> RecoverySource:
+    def _read_revision_of_running_member(
+        self, member: DesiredMember, status: InstanceStatus
+    ) -> RecoverySource:
         try:
             revision = self._preparation.member_data.read_revision(member)
         except (Refused, Retryable) as reason:
             return RecoverySource(member.name, problem=reason.problem.text)
         if not revision:
-            return RecoverySource(member.name, problem=_UNREADABLE_DATABASE, is_damaged=True)
+            return describe_unreadable_database(member.name, status)
         return RecoverySource(member.name, revision=revision)
 
     def check_source_can_be_uploaded(self, state: State, survivors: SurvivingMembers) -> None:

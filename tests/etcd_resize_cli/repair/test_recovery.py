@@ -26,6 +26,7 @@ from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support import events
 from tests.support.fake_cloudformation import get_entry_instance
 from tests.support.fake_etcd import FakeGateway
+from tests.support.recovery_stacks import request_recovery
 from tests.support.simulated_recovery import Host, SimulatedOperations, SimulatedStack, build_member_stack
 from tests.unit.maintenance.test_client_certificates import find_rejecting_members, invoke_action
 
@@ -352,3 +353,21 @@ def test_one_unwritable_disk_does_not_block_a_recovery(
     else:
         assert recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False) == "etcd-1, etcd-2"
     assert (host.is_powered, count_writes(world)) == (False, 2 if command == "repair" else 1)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize(
+    ("error", "is_damaged"),
+    [("", False), ("panic: read db: input/output error", False), ("panic: invalid database", True)],
+)
+def test_unreadable_database_is_given_up_without_the_flag_only_if_etcd_reports_damage(
+    monkeypatch: pytest.MonkeyPatch, error: str, *, is_damaged: bool, is_stopped: bool
+) -> None:
+    world = create_stack(1)
+    host = get_host(world, 1)
+    host.has_crashed, host.machine.stopped, host.machine.revision = True, is_stopped, 0
+    report_on_all_instances(monkeypatch, world, fatal_error=error)
+    world.synchronize()
+    refusal = request_recovery(world, check=True).get("Refused", "")
+    assert refusal.endswith("--give-up etcd-1") != is_damaged
+    assert "Outlook" in request_recovery(world, check=True, give_up=["etcd-1"])
