@@ -14,6 +14,12 @@ from etcd_resize_cli.diagnosis.report_problems import parse_peer_links
 
 MIN_FAULT_TOLERANT_VOTERS = 3
 """A smaller cluster loses its quorum during every restart, so refusing would make a restart impossible."""
+DOWN_CAUSE_KINDS = frozenset({"crash", "disk", "port", "stopped"})
+"""The kinds of causes with which an agent shows that its etcd does not serve any client."""
+UNKNOWN_HEALTH_WARNING = (
+    "The stack's functions cannot see etcd, but clients may still be using it. So the members restart one at a"
+    " time, without a check that the others keep the quorum."
+)
 
 
 @dataclass(frozen=True)
@@ -35,12 +41,15 @@ class RestartRefusal:
     """Whether the reason can disappear within seconds, as it does while a restarted member reconnects."""
 
 
-def plan_next_restart(report: HealthReport, names: Sequence[str]) -> RestartBatch | RestartRefusal:
+def plan_next_restart(
+    report: HealthReport, names: Sequence[str], stopped: Collection[str] = ()
+) -> RestartBatch | RestartRefusal:
     """Decide which of the named members restart next, or refuse the restart.
 
     Members that are down go first and together, because a quorum may need all of them. Healthy members follow one
     at a time. A restart is refused if it would take the quorum away from a cluster that could tolerate a failure.
-    The caller must fetch a new report before it plans the next batch.
+    The caller must fetch a new report before it plans the next batch. ``stopped`` names the members whose instances
+    are stopped, which matters only if the report lists no members.
     """
     if summary.is_login_rejected(report):  # All members would count as down, and restart together.
         return RestartRefusal("; ".join(report["problems"]))
@@ -48,6 +57,9 @@ def plan_next_restart(report: HealthReport, names: Sequence[str]) -> RestartBatc
         return refusal
     down = tuple(name for name in names if not summary.is_member_healthy(report, name))
     batch = down or (names[0],)
+    if not report.get("members"):
+        known_down = tuple(name for name in names if name in stopped or _is_reported_down(report, name))
+        return RestartBatch(known_down) if known_down else RestartBatch(batch[:1], UNKNOWN_HEALTH_WARNING)
     if not report.get("has_quorum"):
         return RestartBatch(batch)
     voters = [member["name"] for member in report["members"] if not member["learner"]]
@@ -73,6 +85,18 @@ def _check_still_members(report: HealthReport, names: Sequence[str]) -> RestartR
             f" Restart only the other members, or run {REPAIR_COMMAND}"
         )
     return None
+
+
+def _is_reported_down(report: HealthReport, name: str) -> bool:
+    """Return whether a member's agent shows that its etcd is down, as opposed to merely out of the functions' reach."""
+    evidence = report.get("evidence", {}).get(name, {})
+    has_cause = any(
+        cause.get("member") == name and cause["kind"] in DOWN_CAUSE_KINDS
+        for cause in report.get("causes", ())
+    )
+    return not evidence.get("responding") and bool(
+        has_cause or evidence.get("fatal_error") or evidence.get("data_lost")
+    )
 
 
 def _can_others_form_quorum(report: HealthReport, names: Collection[str]) -> bool:

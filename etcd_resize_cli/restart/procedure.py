@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError
@@ -34,20 +34,28 @@ def restart_members(
     does not become healthy, or if revoked certificates still work afterwards.
     """
     pending = {name: members.get_instance_id(account, stack, name) for name in names}
-    reconnect_timeout = 0.0
+    reconnect_timeout, awaited = 0.0, list[str]()
     while pending:
         batch, report = _wait_for_next_batch(account, stack, [*pending], reconnect_timeout)
-        label = ", ".join(batch.members)
-        console.print(f"Restarting {label}. This takes one to two minutes. {batch.warning}".rstrip())
+        awaited += batch.members
+        console.print(
+            f"Restarting {', '.join(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
+        )
         with console.status("restarting"):
             instances = {name: pending.pop(name) for name in batch.members}
-            is_healthy = _restart_instances_and_wait(account, stack, instances, user_data)
+            _restart_instances(account, instances.values(), user_data)
+            is_healthy = _wait_until_healthy(account, stack, awaited)
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
                 _send_revocation_list(account, stack, console)
-        if not is_healthy:
+        label = ", ".join(awaited)
+        if is_healthy:
+            console.print(f"{label}: healthy.")
+            awaited.clear()
+        elif pending and not report.get("members"):
+            console.print(f"{label}: not seen healthy yet. A quorum may need the next member, too.")
+        else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
-        console.print(f"{label}: healthy.")
         reconnect_timeout = RECONNECT_TIMEOUT_SECONDS
     if _list_revocation_problems(report):
         _check_revocation_list_delivered(fetch_health_report(account, stack), console)
@@ -61,38 +69,46 @@ def _wait_for_next_batch(
     Raise CommandError if the restart is refused. A refusal that may be transient is retried until the timeout.
     """
     report: HealthReport = {}
+    stopped: list[str] = []
 
     def is_decision_final() -> bool:
-        nonlocal report
+        nonlocal report, stopped
         report = fetch_health_report(account, stack)
-        decision = plan_next_restart(report, names)
+        stopped = [] if report.get("members") else _list_stopped_members(account, stack)
+        decision = plan_next_restart(report, names, stopped)
         return isinstance(decision, RestartBatch) or not decision.may_be_transient
 
     poll_until(is_decision_final, timeout_seconds)
-    decision = plan_next_restart(report, names)
+    decision = plan_next_restart(report, names, stopped)
     if isinstance(decision, RestartRefusal):
         raise CommandError(decision.reason)
     return decision, report
 
 
-def _restart_instances_and_wait(
-    account: Account, stack: Stack, instances: Mapping[str, str], user_data: bytes | None
-) -> bool:
-    """Restart the instances concurrently, and return whether their members become healthy in time.
+def _list_stopped_members(account: Account, stack: Stack) -> list[str]:
+    """Return the names of the members that have no running instance."""
+    instances = members.list_instances(account, stack)
+    running = {instance.member for instance in instances if instance.state == "running"}
+    return [instance.member for instance in instances if instance.member not in running]
 
-    ``instances`` maps the names of the members to the IDs of their instances.
-    """
+
+def _restart_instances(account: Account, instances: Collection[str], user_data: bytes | None) -> None:
+    """Restart the instances with these IDs concurrently."""
     with ThreadPoolExecutor(len(instances)) as pool:
         restarts = [
             pool.submit(members.stop_and_start_instance, account, instance, user_data)
-            for instance in instances.values()
+            for instance in instances
         ]
     for restart in restarts:
         restart.result()
 
+
+def _wait_until_healthy(account: Account, stack: Stack, names: Collection[str]) -> bool:
+    """Wait for the named members, and return whether they become healthy before the timeout."""
+
     def are_members_healthy() -> bool:
         report = fetch_health_report(account, stack)
-        return all(summary.is_member_healthy(report, name) for name in instances)
+        return all(summary.is_member_healthy(report, name) for name in names)
 
     return poll_until(are_members_healthy, HEALTH_TIMEOUT_SECONDS)
 

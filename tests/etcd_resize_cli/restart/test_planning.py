@@ -82,10 +82,28 @@ def test_small_cluster_restarts_with_a_warning(size: int) -> None:
     assert "Clients cannot write meanwhile" in decision.warning
 
 
-@pytest.mark.parametrize("report", [build_report(3, slow={1}, down={2, 3}), {"text": ["no report"]}])
-def test_all_members_restart_together_without_a_quorum(report: dict[str, Any]) -> None:
+def test_all_members_restart_together_without_a_quorum() -> None:
     names = ("etcd-1", "etcd-2", "etcd-3")
-    assert plan_next_restart(report, names) == RestartBatch(names)
+    assert plan_next_restart(build_report(3, slow={1}, down={2, 3}), names) == RestartBatch(names)
+
+
+@pytest.mark.parametrize("report", [{"state": "unavailable", "members": []}, {"text": ["no report"]}])
+def test_members_that_the_functions_cannot_see_restart_one_at_a_time(report: dict[str, Any]) -> None:
+    decision = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3"])
+    assert isinstance(decision, RestartBatch)
+    assert decision.members == ("etcd-1",)
+    assert "cannot see etcd" in decision.warning
+
+
+def test_members_that_are_known_to_be_down_restart_together_without_a_view() -> None:
+    report = {
+        "state": "unavailable",
+        "members": [],
+        "causes": [{"kind": "unknown", "member": "etcd-1"}, {"kind": "disk", "member": "etcd-2"}],
+        "evidence": {"etcd-3": {"fatal_error": "walpb: crc mismatch"}},
+    }
+    decision = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3", "etcd-4"], stopped=["etcd-4"])
+    assert decision == RestartBatch(("etcd-2", "etcd-3", "etcd-4"))
 
 
 def test_report_of_release_0_6_is_judged_by_the_number_of_healthy_members() -> None:

@@ -1,4 +1,4 @@
-"""Test that a restarted member receives the revocation list."""
+"""Test the order of the restarts, and that a restarted member receives the revocation list."""
 
 from __future__ import annotations
 
@@ -98,3 +98,23 @@ def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:
     with pytest.raises(CommandError, match="without etcd-1, the cluster has no quorum"):
         cluster.restart("etcd-1")
     assert cluster.calls == []
+
+
+@pytest.mark.parametrize("is_ever_visible", [True, False])
+def test_restart_without_a_view_continues_although_the_first_member_finds_no_quorum(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
+) -> None:
+    def fetch_report(*_: object) -> dict[str, Any]:
+        report = cluster.build_report()
+        return report if is_ever_visible and report["has_quorum"] else {"state": "unavailable", "members": []}
+
+    cluster.down = {"etcd-1", "etcd-2", "etcd-3"}
+    monkeypatch.setattr(procedure, "fetch_health_report", fetch_report)
+    monkeypatch.setattr(procedure, "poll_until", lambda condition, _: condition())
+    monkeypatch.setattr(procedure.members, "list_instances", lambda *_: [])
+    if is_ever_visible:
+        assert "etcd-1, etcd-2: healthy." in cluster.restart("etcd-1", "etcd-2", "etcd-3", tls="off")
+    else:
+        with pytest.raises(CommandError, match="etcd-1, etcd-2, etcd-3: not healthy yet"):
+            cluster.restart("etcd-1", "etcd-2", "etcd-3", tls="off")
+    assert cluster.calls == ["restart etcd-1", "restart etcd-2", "restart etcd-3"]
