@@ -101,9 +101,10 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
         )
     if _NO_SPACE_ERROR in (status.fatal_error or "") and member.describe_low_disk():
         return Problem("disk", f"its disk is too full ({member.describe_low_disk()})", _FULL_DISK_REMEDY)
-    # An agent of release 0.6 or older measures nothing, but it may pass on the error of a failed write.
+    # An agent of release 0.6 or older measures nothing, but it may pass on the error of a failed write. The rest
+    # of its message is not quoted, because it can name keys.
     if free is None and not member.is_responding and _NO_SPACE_ERROR in status.last_message.lower():
-        return Problem("disk", f"its disk is full ({_quote(status.last_message)})", _FULL_DISK_REMEDY)
+        return Problem("disk", f"its disk is full ({_quote(_NO_SPACE_ERROR)})", _FULL_DISK_REMEDY)
     return None
 
 
@@ -160,10 +161,8 @@ def _explain_missing_evidence(status: InstanceStatus) -> Problem | None:
     if status.state == INSTALLING:
         return Problem("starting", f"the instance {status.not_ready_reason}")
     if status.protocol == LEGACY_PROTOCOL:
-        message = (
-            f". The last message of etcd was {_quote(status.last_message)}" if status.last_message else ""
-        )
-        return Problem("unknown", f"{_UNKNOWN_CAUSE}, because its agent is too old to report one{message}")
+        # Such an agent does not redact etcd's last message, which can name keys, so it must not be quoted.
+        return Problem("unknown", f"{_UNKNOWN_CAUSE}, because its agent is too old to report one")
     return None
 
 

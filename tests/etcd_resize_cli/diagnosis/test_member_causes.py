@@ -262,3 +262,11 @@ def test_report_is_made_even_if_its_history_cannot_be_read_or_written(
     for name in ("read_health_history", "write_health_history"):
         monkeypatch.setattr(world.bucket, name, refuse)
     assert world.build_health_report().state == "healthy"
+
+
+@pytest.mark.parametrize("error", ["request is too large", "no space left on device"])
+def test_unredacted_message_of_an_old_agent_is_not_quoted(world: MonitoredStack, error: str) -> None:
+    world.stop_etcd(2, protocol=LEGACY_PROTOCOL, last_message=f'put key:"/customers/alice": {error}')
+    report = serialize_report(world.build_health_report())
+    assert report["causes"]
+    assert "alice" not in str(report)
