@@ -249,11 +249,13 @@ def find_slow_members(report: HealthReport) -> list[Mapping[str, Any]]:
 
     If the leader is slow, return only the leader, because every read on another member waits for the leader too.
     """
-    timed_out_ids = list_affected_members(report, "slow")
+    timed_out_ids, evidence = list_affected_members(report, "slow"), report.get("evidence", {})
     slow = [
         member
         for member in report.get("members", ())
         if member["version"]
+        # A member that no longer responds has exited after it was probed.
+        and evidence.get(member["name"], {}).get("responding", True)
         and (
             member["id"] in timed_out_ids
             or (member["healthy"] and (member["read_seconds"] or 0) > SLOW_READ_SECONDS)

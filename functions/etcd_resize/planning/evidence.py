@@ -46,8 +46,11 @@ class MemberEvidence:
 
     @property
     def is_responding(self) -> bool:
-        """Return whether etcd responds at its client port, with or without a quorum."""
-        return bool(self.metrics or (self.health and self.health.reachable))
+        """Return whether etcd responds at its client port, with or without a quorum.
+
+        The probe precedes the metrics, so a member with a fatal error and no metrics has exited in between.
+        """
+        return bool(self.metrics or (self.health and self.health.reachable and not self.status.fatal_error))
 
     @property
     def is_serving(self) -> bool:

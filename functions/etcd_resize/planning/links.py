@@ -120,8 +120,16 @@ def build_peer_links(examination: ClusterExamination) -> PeerLinks:
 def build_links_from_metrics(
     names: Mapping[str, str], responding: Sequence[str], metrics: Iterable[MemberMetrics]
 ) -> PeerLinks:
-    """Build the links between voters from their metrics. ``names`` maps the ID of every voter to its name."""
+    """Build the links between voters from their metrics. ``names`` maps the ID of every voter to its name.
+
+    The metrics are the last reading of a health check, so a member without them may have exited since it responded.
+    None of its links counts as broken, and it counts as down if the measured members have all lost it.
+    """
     metrics_by_id = {figures.member_id: figures for figures in metrics}
+    if metrics_by_id:
+        connected = {peer for figures in metrics_by_id.values() for peer in figures.connected_peers}
+        responding = [member for member in responding if member in metrics_by_id or member in connected]
+    measured = [member for member in responding if member in metrics_by_id]
     silent = {(member, peer) for member, figures in metrics_by_id.items() for peer in figures.silent_peers}
     return PeerLinks(
         voters=tuple(names),
@@ -129,9 +137,8 @@ def build_links_from_metrics(
         unmeasured=tuple(member for member in responding if member not in metrics_by_id),
         broken=tuple(
             (member, peer)
-            for member, peer in permutations(responding, 2)
-            if (member in metrics_by_id and peer not in metrics_by_id[member].connected_peers)
-            or {(member, peer), (peer, member)} & silent
+            for member, peer in permutations(measured, 2)
+            if peer not in metrics_by_id[member].connected_peers or {(member, peer), (peer, member)} & silent
         ),
         names=dict(names),
     )

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
 from etcd_resize.planning.rules import RequestedChange, preflight_check
@@ -270,3 +272,21 @@ def test_unredacted_message_of_an_old_agent_is_not_quoted(world: MonitoredStack,
     report = serialize_report(world.build_health_report())
     assert report["causes"]
     assert "alice" not in str(report)
+
+
+def test_member_that_exits_during_the_check_is_not_called_a_broken_network(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fetch_metrics = FakeGateway.fetch_metrics
+
+    def fetch_metrics_and_stop_etcd(gateway: FakeGateway, urls: Iterable[str]) -> dict[str, MemberMetrics]:
+        metrics = fetch_metrics(gateway, urls)
+        world.etcd.down.add(world.etcd.members[2].id)
+        return metrics
+
+    slow_down_third_member(world)
+    world.agent_answers["etcd-3"] = DAMAGED_LOG
+    monkeypatch.setattr(FakeGateway, "fetch_metrics", fetch_metrics_and_stop_etcd)
+    printed, _ = run_status(world)
+    assert 'etcd has exited with "walpb: crc mismatch"' in printed
+    assert "network between" not in printed

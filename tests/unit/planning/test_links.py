@@ -87,7 +87,8 @@ def test_dropped_packets_show_in_the_received_bytes_although_etcd_lists_the_peer
     earlier = MemberMetrics("3", ("1", "2"), received_bytes={"0": 10, "1": 10} if received else {})
     later = MemberMetrics("3", ("1", "2"), received_bytes=received)
     marked = mark_silent_peers(earlier, later, ClusterView(1, members, has_quorum=True))
-    links = build_links_from_metrics(dict.fromkeys("123", ""), "123", [marked])
+    peers = MemberMetrics("1", ("2", "3")), MemberMetrics("2", ("1", "3"))
+    links = build_links_from_metrics(dict.fromkeys("123", ""), "123", [marked, *peers])
     assert set(links.broken) == {link for peer in silent for link in ((peer, "3"), ("3", peer))}
 
 
@@ -103,3 +104,11 @@ def test_stalled_connection_is_a_broken_link_unless_it_may_be_left_from_a_restar
     stalled: set[tuple[str, str]], recently_started: str, text: str
 ) -> None:
     assert add_stalled_connections(build_links(3), stalled, recently_started).describe_broken_links() == text
+
+
+@pytest.mark.parametrize(("broken", "responding"), [("13 23", ("1", "2")), ("13", ("1", "2", "3"))])
+def test_member_that_is_missing_from_the_last_reading_has_no_broken_links(
+    broken: str, responding: tuple[str, ...]
+) -> None:
+    links = build_links(3, broken, unmeasured="3")
+    assert (links.responding, links.broken) == (responding, ())
