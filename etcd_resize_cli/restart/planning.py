@@ -62,6 +62,13 @@ def plan_next_restart(
         return RestartBatch(known_down) if known_down else RestartBatch(batch[:1], UNKNOWN_HEALTH_WARNING)
     if not report.get("has_quorum"):
         return RestartBatch(batch)
+    return _plan_restart_with_quorum(report, batch, down)
+
+
+def _plan_restart_with_quorum(
+    report: HealthReport, batch: tuple[str, ...], down: tuple[str, ...]
+) -> RestartBatch | RestartRefusal:
+    """Decide how much of ``batch`` may restart in a cluster with a quorum. ``down`` has its unhealthy members."""
     voters = [member["name"] for member in report["members"] if not member["learner"]]
     if len(voters) < MIN_FAULT_TOLERANT_VOTERS:
         warning = "Clients cannot write meanwhile, because a cluster of this size needs all its members."
@@ -69,7 +76,25 @@ def plan_next_restart(
     if down and _can_others_form_quorum(report, down):
         return RestartBatch(down)
     # A member that is not healthy may still vote, so such members restart one at a time if the others are too few.
-    return _check_quorum_without(report, batch[0]) or RestartBatch(batch[:1])
+    return _check_quorum_without(report, batch[0]) or RestartBatch(
+        batch[:1], _describe_unchecked_links(report, batch[0])
+    )
+
+
+def _describe_unchecked_links(report: HealthReport, name: str) -> str:
+    """Return a warning if a healthy member restarts although the links between the others could not be checked."""
+    if not summary.is_member_healthy(report, name):
+        return ""
+    subject = "the other members"
+    if links := parse_peer_links(report):
+        unchecked = {links.names.get(member, member) for member in (*links.unmeasured, *links.unwatched)}
+        subject = ", ".join(sorted(unchecked - {name}))
+    if not subject:
+        return ""
+    return (
+        f"The connections of {subject} could not be fully checked. If they are broken, clients may be unable to"
+        " write meanwhile."
+    )
 
 
 def _check_still_members(report: HealthReport, names: Sequence[str]) -> RestartRefusal | None:

@@ -51,7 +51,14 @@ def _add_links_that_agents_find_stalled(observed: Observations) -> Observations:
         for figures in observed.metrics.values()
         if figures.started_at is None or observed.now - figures.started_at < STALE_CONNECTION_SECONDS
     }
-    return replace(observed, links=add_stalled_connections(observed.links, stalled, recently_started))
+    watched = {
+        id_by_address.get(identity.address)
+        for identity, status in observed.instance_statuses.items()
+        if status.stalled_peers is not None
+    }
+    links = add_stalled_connections(observed.links, stalled, recently_started)
+    unwatched = tuple(member for member in links.responding if member not in watched)
+    return replace(observed, links=replace(links, unwatched=unwatched))
 
 
 def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:

@@ -45,6 +45,8 @@ class PeerLinks:
     """The pairs ``(member, peer)`` of responding voters in which the member cannot connect to the peer."""
     names: Mapping[str, str] = field(default_factory=dict)
     """The name of each voter."""
+    unwatched: tuple[str, ...] = ()
+    """The responding voters whose agents do not report stalled connections, so that dropped packets can go unseen."""
 
     def is_link_broken(self, first: str, second: str) -> bool:
         """Return whether either of two members reports that it has no connection to the other."""

@@ -290,3 +290,9 @@ def test_member_that_exits_during_the_check_is_not_called_a_broken_network(
     printed, _ = run_status(world)
     assert 'etcd has exited with "walpb: crc mismatch"' in printed
     assert "network between" not in printed
+
+
+def test_report_names_the_members_whose_agents_cannot_see_dropped_packets(world: MonitoredStack) -> None:
+    world.agent_answers = {"etcd-1": {"stalled_peers": ()}, "etcd-2": {"stalled_peers": ()}}
+    links = serialize_report(world.build_health_report())["links"]
+    assert [links["names"][member] for member in links["unwatched"]] == ["etcd-3"]

@@ -109,7 +109,10 @@ def test_members_that_are_known_to_be_down_restart_together_without_a_view() -> 
 def test_report_of_release_0_6_is_judged_by_the_number_of_healthy_members() -> None:
     healthy, degraded = build_report(3), build_report(3, down={3})
     del healthy["links"], degraded["links"]
-    assert plan_next_restart(healthy, ["etcd-1"]) == RestartBatch(("etcd-1",))
+    decision = plan_next_restart(healthy, ["etcd-1"])
+    assert isinstance(decision, RestartBatch)
+    assert decision.members == ("etcd-1",)
+    assert "the other members could not be fully checked" in decision.warning
     assert plan_next_restart(degraded, ["etcd-3"]) == RestartBatch(("etcd-3",))
     assert "no quorum" in get_refusal(degraded, "etcd-1")
 
@@ -121,3 +124,12 @@ def test_members_are_not_restarted_if_their_health_is_unknown() -> None:
 
 def test_removed_member_is_not_restarted() -> None:
     assert get_refusal(build_report(3), "etcd-1", "etcd-4").endswith("Run etcd-resize replace etcd-4")
+
+
+@pytest.mark.parametrize("field", ["unmeasured", "unwatched"])
+def test_links_that_cannot_be_checked_are_named_in_a_warning(field: str) -> None:
+    report = build_report(3)
+    report["links"][field] = ["a1", "a3"]
+    decision = plan_next_restart(report, ["etcd-1"])
+    assert isinstance(decision, RestartBatch)
+    assert "The connections of etcd-3 could not be fully checked" in decision.warning
