@@ -9,7 +9,7 @@ from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.health_history import HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import (
@@ -54,6 +54,7 @@ class FakeBucket:
     """The outages that were last read. A write succeeds only if they have not changed since."""
     refreshes: dict[str, RefreshRecord] = field(default_factory=dict)
     issued: dict[str, ClientRegistry] = field(default_factory=dict)
+    planned_restarts: dict[str, PlannedRestarts] = field(default_factory=dict)
     restart_locks: dict[str, float] = field(default_factory=dict)
     issued_read: dict[str, ClientRegistry | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
@@ -114,6 +115,14 @@ class FakeBucket:
             return False
         self.issued[prefix] = self.issued_read[prefix] = clients
         return True
+
+    def read_planned_restarts(self, prefix: str) -> PlannedRestarts:
+        self._raise_if_broken()
+        return self.planned_restarts.get(prefix, PlannedRestarts())
+
+    def write_planned_restarts(self, prefix: str, restarts: PlannedRestarts) -> None:
+        self._raise_if_broken()
+        self.planned_restarts[prefix] = restarts
 
     def read_restart_lock_expiry(self, prefix: str) -> float:
         self._raise_if_broken()

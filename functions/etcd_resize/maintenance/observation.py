@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
@@ -17,7 +19,7 @@ from etcd_resize.planning.links import (
     build_links_from_metrics,
     build_peer_links,
 )
-from etcd_resize.planning.trends import update_history
+from etcd_resize.planning.trends import select_recent_restarts, update_history
 
 logger = logging.getLogger(__name__)
 
@@ -144,12 +146,25 @@ def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observa
         logger.warning("the history of the health checks starts again: %s", error)
         previous = HealthHistory()
     links = observed.links if observed.view else None
-    history = update_history(
-        previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()
+    build_history = partial(
+        update_history, previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()
     )
+    history = build_history()
+    # Most checks find no dropout, and need not read the planned restarts.
+    if any(observed.now in member.dropouts for member in history.members.values()):
+        history = build_history(restarted=_list_restarted_members(stack, observed.now))
     if store and history != previous:
         try:
             state_store.write_health_history(stack.prefix, history)
         except Refused as error:
             logger.warning("cannot store the history of the health checks: %s", error)
     return replace(observed, history=history)
+
+
+def _list_restarted_members(stack: Stack, now: float) -> Collection[str]:
+    """Return the IDs of the members that the stack has just restarted, or none if the record cannot be read."""
+    try:
+        return select_recent_restarts(stack.services.state_store.read_planned_restarts(stack.prefix), now)
+    except Refused as error:
+        logger.warning("cannot read the planned restarts: %s", error)
+        return ()

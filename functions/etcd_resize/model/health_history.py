@@ -39,3 +39,11 @@ class HealthHistory:
     """The history of each voter, by its hexadecimal ID."""
     links_broken_since: float | None = None
     """The time since which every check has found a broken link, or None if the last check found none."""
+
+
+@dataclass(frozen=True)
+class PlannedRestarts:
+    """The restarts that the stack has made on purpose, which the history does not count as dropouts."""
+
+    times: Mapping[str, float] = field(default_factory=dict)
+    """The time of each member's last planned restart, by its hexadecimal ID."""

@@ -5,10 +5,10 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from etcd_resize.model.health_history import HealthHistory, MemberHistory
+from etcd_resize.model.health_history import HealthHistory, MemberHistory, PlannedRestarts
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.planning.links import PeerLinks
 
@@ -26,6 +26,13 @@ LASTING_PARTITION_SECONDS = 150.0
 """Links that stay broken for this long fire an alarm. That takes four checks in a row."""
 START_TIME_TOLERANCE_SECONDS = 2.0
 """Linux derives a process's start time from the time of the boot, which moves a little when the clock is set."""
+PLANNED_RESTART_SECONDS = 300.0
+"""For this long after the stack has restarted a member, a dropout of that member is attributed to the restart."""
+
+
+def select_recent_restarts(restarts: PlannedRestarts, now: float) -> dict[str, float]:
+    """Return the times of the planned restarts that can still explain a dropout, by the member's ID."""
+    return {member: time for member, time in restarts.times.items() if now - time < PLANNED_RESTART_SECONDS}
 
 
 def update_history(
@@ -34,11 +41,13 @@ def update_history(
     cluster_id: int,
     links: PeerLinks | None,
     metrics: Iterable[MemberMetrics],
+    *,
+    restarted: Collection[str] = (),
 ) -> HealthHistory:
     """Return the history after a health check at the time ``now``.
 
     ``links`` is None if no member has responded. The history of another cluster, as it was before a restore, is
-    discarded.
+    discarded. ``restarted`` has the IDs of the members that the stack has just restarted, which get no new dropout.
     """
     known = previous.members if previous.cluster_id == cluster_id else {}
     metrics_by_id = {figures.member_id: figures for figures in metrics}
@@ -50,7 +59,8 @@ def update_history(
         # A member that returns was counted when it left.
         returns = _count_returns_to_leader(member, known, metrics_by_id, now) - (not before.reachable)
         history = _record_counters(before, now, metrics_by_id.get(member))
-        dropouts = (*history.dropouts, *[now] * min(max(has_dropped_out, returns), FLAPPING_DROPOUTS))
+        new_dropouts = 0 if member in restarted else min(max(has_dropped_out, returns), FLAPPING_DROPOUTS)
+        dropouts = (*history.dropouts, *[now] * new_dropouts)
         members[member] = replace(
             history,
             reachable=is_reachable,

@@ -482,3 +482,22 @@ def test_clients_without_suitable_etcd_user_are_reported_as_locked_out(
     users = [UserAccount(name, (role,)) for name, role in accounts.items()]
     problems = clients.find_clients_that_auth_would_lock_out(stored, users, has_kubernetes=has_kubernetes)
     assert [problem.text.split()[0] for problem in problems] == named
+
+
+def test_only_restarts_that_the_stack_did_not_make_count_as_dropouts() -> None:
+    world = TlsCluster()
+
+    def count_dropouts_after_restart() -> list[int]:
+        for member in world.etcd.members:
+            world.etcd.metrics[member.id] = {"started_at": world.clock.now}
+        world.clock.now += 60
+        report = check_cluster_health(world.stack(), None, None)
+        assert report
+        return [len(member.dropouts) for member in report.observed.history.members.values()]
+
+    count_dropouts_after_restart()
+    for _ in range(3):
+        assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
+        assert count_dropouts_after_restart() == [0, 0, 0]
+    world.clock.now += 300
+    assert count_dropouts_after_restart() == [1, 1, 1]
