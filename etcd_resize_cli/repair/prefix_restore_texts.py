@@ -16,7 +16,8 @@ SKIPPED_CATEGORY_TEXTS: Mapping[KeyCategory, str] = {
 }
 NOT_ATOMIC_NOTICE = (
     "etcd keeps running, and no key is deleted. The restore is not atomic: clients can see some keys before the"
-    " others. A key that a client writes meanwhile keeps the client's value."
+    " others. A key that a client writes meanwhile keeps the client's value. A key that a client has deleted since"
+    " this command started can count as missing, and is then written again."
 )
 
 
