@@ -22,6 +22,8 @@ DEFAULT_DEMOTION_SECONDS = 45.0
 """How long a primary with Patroni's default timeouts needs to notice that etcd is down, and to restart read-only."""
 MAX_DEMOTION_SECONDS = 120.0
 """The longest wait for a demotion, so that the timeouts of one Patroni cluster do not set the outage for all."""
+_MIN_SYSTEM_ID_DIGITS = 10
+"""Patroni accepts no shorter number as the system identifier of a PostgreSQL database."""
 _DEFAULT_TIMEOUTS = {"loop_wait": 10, "retry_timeout": 10}
 """Patroni's default timeouts in seconds. A primary begins its demotion at the latest after their sum."""
 _ELECTION_KEY_NAMES = "leader", "sync", "failover", "failsafe"
@@ -79,6 +81,16 @@ def merge_clusters(
 def can_pause(cluster: PatroniCluster) -> bool:
     """Return whether the keys hold what Patroni writes, so that changing them cannot harm another application."""
     return cluster.system_id.isdecimal() and _parse_config(cluster) is not None
+
+
+def is_evidently_patroni(cluster: PatroniCluster) -> bool:
+    """Return whether the keys are Patroni's, even if it is still bootstrapping or its configuration is damaged.
+
+    During the bootstrap, ``initialize`` is empty.
+    """
+    if cluster.system_id.isdecimal():
+        return len(cluster.system_id) >= _MIN_SYSTEM_ID_DIGITS or can_pause(cluster)
+    return not cluster.system_id and _parse_config(cluster) is not None
 
 
 def is_paused(cluster: PatroniCluster) -> bool:

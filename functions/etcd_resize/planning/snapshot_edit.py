@@ -20,6 +20,8 @@ from etcd_resize.planning.leases import (
 
 LARGE_SNAPSHOT_BYTES = 1024**3
 """Lambda may be too slow to read all keys of a larger snapshot. So if all leases are kept, its keys are not read."""
+_OMITTED_VALUE = b"?"
+"""The placeholder for a value that is not kept. It is not empty, because Patroni's bootstrap writes an empty value."""
 
 
 @dataclass(frozen=True)
@@ -93,7 +95,8 @@ def plan_snapshot_edit(
     clusters = patroni.merge_clusters(restored_clusters, handling.live_clusters or ())
     revoked, paused = select_leases_to_revoke(lease_ttls, policy), list[PatroniCluster]()
     if policy != LEASES_KEEP:
-        revoked |= patroni.select_patroni_leases(clusters, index.lease_by_key)
+        evident = filter(patroni.is_evidently_patroni, (*restored_clusters, *(handling.live_clusters or ())))
+        revoked |= patroni.select_patroni_leases(evident, index.lease_by_key)
         paused = [cluster for cluster in clusters if handling.pause and patroni.can_pause(cluster)]
     pause = patroni.plan_pause(paused, restored_clusters)
     deletions = {key for key, lease in index.lease_by_key.items() if lease in revoked}
@@ -132,7 +135,7 @@ def _index_keys(
             else:
                 # Other applications use these names, too, and their values must not fill the function's memory.
                 is_relevant = patroni.is_patroni_marker_key(key) and (value.isdigit() or b"{" in value[:16])
-                index.patroni_values[key] = value if is_relevant else b""
+                index.patroni_values[key] = value if is_relevant or not value else _OMITTED_VALUE
         elif key == health_key:
             report_time = value or b""
     if report_time.isdigit() and len(report_time) <= len("9999999999"):

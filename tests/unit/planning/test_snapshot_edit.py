@@ -80,8 +80,18 @@ def test_keys_that_may_belong_to_another_application_are_reported_but_not_rewrit
     values: dict[str, str],
 ) -> None:
     edit = plan_orders(values=values)
-    assert (edit.puts, list_deleted_names(edit)) == ({}, {"leader", "members/a", "members/b"})
+    assert (edit.puts, edit.deletions, edit.revoked_leases) == ({}, (), set())
     assert (edit.summary.patroni_prefixes, edit.summary.paused_prefixes) == ((ORDERS,), ())
+
+
+@pytest.mark.parametrize(
+    "values", [{"initialize": ""}, {"initialize": "7301234567890123456", "config": "{broken"}]
+)
+def test_patroni_loses_its_leases_during_its_bootstrap_and_with_a_damaged_configuration(
+    values: dict[str, str],
+) -> None:
+    edit = plan_orders(values=values)
+    assert (edit.puts, edit.revoked_leases) == ({}, {LOCK, REPLICA})
 
 
 def test_keeping_the_leases_changes_nothing_but_reports_the_cluster_and_waits() -> None:
