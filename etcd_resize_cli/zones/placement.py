@@ -144,7 +144,7 @@ class Layout:
         if candidate.is_public:
             return bool(current.is_public)
         needs_gateway = current.is_public and self.parameters.get("PublicAddresses") == "on"
-        return not needs_gateway or candidate.has_nat_route
+        return candidate.has_nat_route or not (needs_gateway or current.has_nat_route)
 
     def choose_subnets(self, members: Sequence[str], zone: str) -> dict[str, Subnet]:
         """Return the subnet in ``zone`` for each member. Raise CommandError if there is none, or no clear choice."""
@@ -167,7 +167,8 @@ class Layout:
         current = self.get_subnet(member)
         if not any(subnet.zone == zone for subnet in self.network.subnets.values()):
             return f"the VPC has no subnet in {zone}: create one, or choose another zone"
-        kind = "public" if current.is_public else "private"
+        private_kind = "private with a NAT route" if current.has_nat_route else "private"
+        kind = "public" if current.is_public else private_kind
         return (
             f"the VPC has no subnet in {zone} that has free addresses, and is known to be {kind}. Create one, or"
             f" choose another zone. To use any other subnet for {member}, give SubnetIds instead of --zone"

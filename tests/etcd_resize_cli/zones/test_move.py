@@ -79,6 +79,14 @@ def test_a_member_with_a_public_address_does_not_lose_the_internet() -> None:
         plan_move(layout, ["etcd-1"], "a")
 
 
+def test_a_member_behind_a_nat_gateway_does_not_lose_the_internet() -> None:
+    source, target = Subnet("a", "a", has_nat_route=True), Subnet("nat-c", "c", has_nat_route=True)
+    layout = build_layout("a,b,c", extra=[source, target])
+    assert plan_move(layout, ["etcd-1"], "c").parameters["SubnetIds"] == "nat-c,b,c"
+    with pytest.raises(CommandError, match="known to be private with a NAT route"):
+        plan_move(layout, ["etcd-1"], "b")
+
+
 def test_an_ambiguous_choice_is_left_to_the_user_unless_the_stack_uses_one_subnet() -> None:
     other = Subnet("c2", "c", route_table="main")
     with pytest.raises(CommandError, match=r"several subnets(.|\n)*SubnetIds=a,c,b\n  SubnetIds=a,c2,b"):
