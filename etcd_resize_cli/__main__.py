@@ -302,6 +302,9 @@ def _add_restore_source_arguments(restore: argparse.ArgumentParser) -> None:
     restore.add_argument(
         "--overwrite", action="store_true", help="with --prefix, also reset the keys whose values differ"
     )
+    # These abbreviations meant --profile before --prefix existed, and argparse would now find them ambiguous.
+    abbreviations = ("--p", "--pr")
+    restore.add_argument(*abbreviations, dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
 
 
 def _add_list_options(list_parser: argparse.ArgumentParser) -> None:

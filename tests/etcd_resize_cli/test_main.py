@@ -17,7 +17,7 @@ import pytest
 from botocore.exceptions import EndpointConnectionError, NoCredentialsError
 
 from etcd_resize_cli import commands
-from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, main
+from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, build_parser, main
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function
@@ -185,3 +185,9 @@ def test_boto3_errors_include_advice(
     monkeypatch.setattr(commands, "status", raise_aws_error)
     assert main(["status"]) == 1
     assert advice in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [["--p", "prod"], ["--pr=prod"], ["--pro", "prod"]])
+def test_released_abbreviations_of_profile_keep_working(words: list[str]) -> None:
+    arguments = build_parser().parse_args(["restore", "s3://bucket/monday.db", *words])
+    assert (arguments.profile, arguments.prefix) == ("prod", None)
