@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import secrets
 from argparse import Namespace
 from dataclasses import replace
 from typing import Any
@@ -109,24 +108,23 @@ class PrefixRestoreRun:
         run = uuid4().hex
         self._bucket = stack.get_output("SnapshotsBucket")
         self._run_folder = format_run_folder(stack.cluster_name, run)
-        self._request = PrefixRestoreRequest(
-            stack.state_prefix, run, "begin", self._prove_access(), encode_key(prefix), source, overwrite
+        request = PrefixRestoreRequest(
+            stack.state_prefix, run, "begin", "", encode_key(prefix), source, overwrite
         )
+        self._request = replace(request, proof=self._prove_access(request))
 
-    def _prove_access(self) -> str:
+    def _prove_access(self, request: PrefixRestoreRequest) -> str:
         """Return the checksum of a secret that is available only with access to the cluster's keys.
 
         With TLS, the secret is the shared client key, as for ``etcd-resize client add``. Without TLS, it is a random
-        object in the bucket that holds the snapshots.
+        object that the function stores in the same folder of the bucket.
         """
+        file = KEY_FILE
+        if self._stack.parameters.get("Tls") == "off":
+            self._invoke(replace(request, action="create-secret"))
+            file = PROOF_FILE
         try:
-            if self._stack.parameters.get("Tls") == "off":
-                secret = secrets.token_bytes()
-                self._account.client("s3").put_object(
-                    Bucket=self._bucket, Key=self._run_folder + PROOF_FILE, Body=secret
-                )
-            else:
-                secret = connection.download_shared_bundle_file(self._account, self._stack, KEY_FILE)
+            secret = connection.download_shared_bundle_file(self._account, self._stack, file)
         except ClientError as error:
             raise CommandError(
                 f"cannot prove your access to the cluster's keys with the bucket {self._bucket}:"

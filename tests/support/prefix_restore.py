@@ -13,18 +13,17 @@ from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.engine.services import Services
 from etcd_resize.model.key_values import encode_key
 from etcd_resize.model.prefix_restore import (
-    PROOF_FILE,
     SNAPSHOT_FILE,
     PrefixRestorePlan,
     PrefixRestoreProgress,
     PrefixRestoreRequest,
+    format_proof_key,
     format_run_folder,
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.recovery.prefix_restore import handle_prefix_restore_request
 from tests.support.events import STATE_PREFIX
 
-SECRET = b"only for those who can use the bucket"
 LAMBDA_BUDGET_SECONDS = 885.0
 
 
@@ -63,13 +62,16 @@ class RestoreRun:
         self, services: Services, bucket: Path, snapshot: Path, prefix: bytes, *, overwrite: bool = False
     ) -> None:
         self.services, self.folder = services, LocalRestoreFolder(bucket)
-        run, proof = uuid4().hex, hashlib.sha256(SECRET).hexdigest()
+        run = uuid4().hex
         self.run_folder = bucket / format_run_folder("etcd", run)
-        self.folder.write_object(format_run_folder("etcd", run) + PROOF_FILE, SECRET)
+        self.run_folder.mkdir(parents=True)
         (self.run_folder / SNAPSHOT_FILE).symlink_to(snapshot)
-        self.request = PrefixRestoreRequest(
-            STATE_PREFIX, run, "begin", proof, encode_key(prefix), snapshot.name, overwrite
+        request = PrefixRestoreRequest(
+            STATE_PREFIX, run, "create-secret", "", encode_key(prefix), snapshot.name, overwrite
         )
+        handle_prefix_restore_request(services, self.folder, to_dict(request), LAMBDA_BUDGET_SECONDS)
+        secret = self.folder.read_object(format_proof_key("etcd")) or b""
+        self.request = replace(request, proof=hashlib.sha256(secret).hexdigest())
         self.progress = PrefixRestoreProgress()
         self.budget, self.obstacle = LAMBDA_BUDGET_SECONDS, ""
         self.actions = list[str]()

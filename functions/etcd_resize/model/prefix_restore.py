@@ -15,13 +15,19 @@ PREFIX_RESTORE_EVENT_KEY = "restore_prefix"
 ignore an additional field there, and restore the whole snapshot. They reject this event."""
 SNAPSHOT_FILE = "snapshot.db"
 """The name of the command's copy of the snapshot in the folder of a run."""
-PROOF_FILE = "proof"
-"""The name of a random secret in the folder of a run. Without TLS, it takes the place of the shared client key."""
+PROOF_FILE = "restore-proof"
+"""The name of a random secret that the function stores in ``<cluster>/client/``. Without TLS, it takes the place of
+the shared client key. It is outside the folder of a run, because whoever may write there could choose the secret."""
 
 KeyCategory: TypeAlias = Literal[
     "missing", "different", "equal", "cluster-only", "leased", "patroni", "reserved", "too-large", "changed"
 ]
 """The results of comparing a key. ``changed`` is a key that a client has written since the command started."""
+
+
+def format_proof_key(cluster: str) -> str:
+    """Return the S3 key of a cluster's ``PROOF_FILE``."""
+    return f"{cluster}/client/{PROOF_FILE}"
 
 
 def format_run_folder(cluster: str, run: str) -> str:
@@ -93,9 +99,9 @@ class PrefixRestoreRequest:
     """The prefix of the stack's stored state."""
     run: str
     """The random ID of this run of the command."""
-    action: Literal["begin", "compare", "write"]
+    action: Literal["create-secret", "begin", "compare", "write"]
     proof: str
-    """The SHA-256 of the shared bundle's private key, or without TLS, of the run's ``PROOF_FILE``. The permission to
+    """The SHA-256 of the shared bundle's private key, or without TLS, of ``PROOF_FILE``. The permission to
     invoke the function must not be enough to see the names of keys."""
     prefix: str
     """The prefix of the keys to restore, in base64."""
@@ -103,5 +109,5 @@ class PrefixRestoreRequest:
     """The URI of the user's snapshot, for messages. The function reads only the copy in the folder of the run."""
     overwrite: bool = False
     plan: PrefixRestorePlan | None = None
-    """The plan from the last response. Only the action "begin" has none."""
+    """The plan from the last response. The actions "create-secret" and "begin" have none."""
     progress: PrefixRestoreProgress = PrefixRestoreProgress()

@@ -6,6 +6,8 @@ The command sends three actions, and repeats the last two until they have finish
     compare   compares the snapshot with the cluster, and stores the resulting writes as batches in the bucket
     write     applies the batches, after the user has confirmed the plan
 
+Without TLS, the action ``create-secret`` comes first. It stores the secret that the command must read as its proof.
+
 Only the planned writes are applied, and each one only if its key is still as the comparison found it. So the restore
 needs no lock, and can be interrupted or repeated at any time. Neither keys nor values are logged.
 """
@@ -16,6 +18,7 @@ import hashlib
 import hmac
 import logging
 import re
+import secrets
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -38,7 +41,6 @@ from etcd_resize.model.key_values import (
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.prefix_restore import (
-    PROOF_FILE,
     SNAPSHOT_FILE,
     Batch,
     KeyCategory,
@@ -46,6 +48,7 @@ from etcd_resize.model.prefix_restore import (
     PrefixRestorePlan,
     PrefixRestoreProgress,
     PrefixRestoreRequest,
+    format_proof_key,
     format_run_folder,
 )
 from etcd_resize.model.records import State
@@ -83,7 +86,11 @@ def handle_prefix_restore_request(
     """
     try:
         request = from_dict(PrefixRestoreRequest, event)
-        restore = PrefixRestore(Stack(services, request.stack), folder, request, budget)
+        stack = Stack(services, request.stack)
+        if request.action == "create-secret":
+            _create_secret_if_missing(stack, folder)
+            return {}
+        restore = PrefixRestore(stack, folder, request, budget)
         logger.info("restore of a prefix in %s: %r", request.stack, request.action)
         if request.action == "begin":
             return restore.begin()
@@ -94,6 +101,17 @@ def handle_prefix_restore_request(
     except EtcdResizeError as reason:
         return {"Refused": reason.full_message}
     return {"Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"}
+
+
+def _create_secret_if_missing(stack: Stack, folder: PrefixRestoreFolder) -> None:
+    """Store the secret that proves access to a stack without TLS.
+
+    This needs no proof itself. An existing secret is kept, so that the action cannot disturb a running restore.
+    """
+    stack.reload()
+    key = format_proof_key(stack.cluster)
+    if not stack.authority and not folder.read_object(key):
+        folder.write_object(key, secrets.token_hex().encode())
 
 
 class PrefixRestore:
@@ -115,10 +133,10 @@ class PrefixRestore:
         self._gateway = stack.connect(self._state)
 
     def _has_proof_of_access(self) -> bool:
-        """Return whether the caller has the shared client key, or without TLS, access to the stack's bucket."""
+        """Return whether the caller has read the shared client key, or without TLS, the function's secret."""
         if authority := self._stack.authority:
             return authority.matches_shared_key_checksum(self._request.proof)
-        secret = self._folder.read_object(self._run_folder + PROOF_FILE)
+        secret = self._folder.read_object(format_proof_key(self._stack.cluster))
         expected = hashlib.sha256(secret or b"").hexdigest()
         return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -55,6 +56,8 @@ class ScriptedFunction:
     def invoke(self, _account: Account, _stack: Stack, _name: str, event: Mapping[str, Any]) -> Any:
         assert [*event] == [PREFIX_RESTORE_EVENT_KEY]
         self.requests.append(event[PREFIX_RESTORE_EVENT_KEY])
+        if self.requests[-1]["action"] == "create-secret" and self.responses[0] is BEGUN:
+            return {}
         if isinstance(response := self.responses.pop(0), BaseException):
             raise response
         return response
@@ -63,7 +66,9 @@ class ScriptedFunction:
 @pytest.fixture(autouse=True)
 def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
     scripted = ScriptedFunction()
-    s3 = SimpleNamespace(put_object=lambda **_: None, copy=lambda *_: None)
+    s3 = SimpleNamespace(
+        get_object=lambda **where: {"Body": io.BytesIO(where["Key"].encode())}, copy=lambda *_: None
+    )
     monkeypatch.setattr(Account, "client", lambda *_: s3)
     monkeypatch.setattr(stacks, "invoke_function", scripted.invoke)
     monkeypatch.setattr(prefix_restore, "find_stack", lambda _, name: STACK if name == "etcd" else None)
@@ -115,7 +120,13 @@ def test_dry_run_continues_an_unfinished_comparison_and_writes_nothing(
     unfinished = to_dict(replace(PLAN, next_key="L2E="))
     function.responses = [BEGUN, {"Plan": unfinished}, COMPARED]
     assert main([*RESTORE, "--prefix", "/a/\udcff", "--dry-run", "--yes"]) == 0
-    assert [request["action"] for request in function.requests] == ["begin", "compare", "compare"]
+    assert [request["action"] for request in function.requests] == [
+        "create-secret",
+        "begin",
+        "compare",
+        "compare",
+    ]
+    assert function.requests[-1]["proof"] == hashlib.sha256(b"etcd/client/restore-proof").hexdigest()
     assert function.requests[-1]["plan"] == unfinished
     assert decode_key(function.requests[-1]["prefix"]) == b"/a/\xff"
     printed = capsys.readouterr().out

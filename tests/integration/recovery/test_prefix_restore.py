@@ -352,8 +352,14 @@ def test_unusable_requests_are_refused_and_change_nothing(
 
     run = member.start_restore(snapshot)
     run.compare()
+    assert run.send("create-secret", proof="") == {}
+    (run.run_folder / "proof").write_bytes(b"chosen by the caller")
     for action in ("begin", "compare", "write"):
-        for wrong in ({"proof": ""}, {"run": "0" * 32, "proof": hashlib.sha256(b"").hexdigest()}):
+        for wrong in (
+            {"proof": ""},
+            {"run": "0" * 32, "proof": hashlib.sha256(b"").hexdigest()},
+            {"proof": hashlib.sha256(b"chosen by the caller").hexdigest()},
+        ):
             with pytest.raises(RefusalError, match="does not prove access"):
                 run.send(action, plan=run.plan, **wrong)
     with pytest.raises(RefusalError, match="was restored or repaired after this command started"):
