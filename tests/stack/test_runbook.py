@@ -59,6 +59,7 @@ EXPECTED_OUTPUT = {
 SECTIONS_TESTED_ELSEWHERE = {
     "Lost quorum",
     "Snapshots",
+    "Keys were deleted by mistake",
     "Go back to a snapshot",
     "Leases",
     "A new stack from a snapshot",
