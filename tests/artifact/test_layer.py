@@ -120,7 +120,7 @@ def test_function_contains_only_the_package(shipped: BuildOutput) -> None:
     expected = {
         path: content
         for path, content in read_files(source).items()
-        if path.endswith((".py", ".sh")) and path.startswith("etcd_resize/")
+        if path.endswith((".py", ".sh", ".awk")) and path.startswith("etcd_resize/")
     }
     assert read_files(shipped.function_folder) == expected
 
