@@ -190,4 +190,4 @@ def test_restart_without_a_quorum_refuses_the_members_that_a_recovery_has_abando
     refusal = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3"])
     assert isinstance(refusal, RestartRefusal)
     assert refusal.reason.startswith("etcd-2 etcd-3: left behind")
-    assert plan_next_restart(report, ["etcd-1"]) == RestartBatch(("etcd-1",))
+    assert plan_next_restart(report, ["etcd-1"], stopped=["etcd-1"]) == RestartBatch(("etcd-1",))
