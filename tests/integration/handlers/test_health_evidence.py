@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +15,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report import HealthReport
 from etcd_resize.model.membership import build_peer_url, parse_host
+from etcd_resize.planning.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
 from tests.support.etcd import UnmanagedCluster
 from tests.support.events import STATE_PREFIX
@@ -39,12 +41,21 @@ def test_figures_and_broken_links_come_from_the_metrics(
 ) -> None:
     cluster = UnmanagedCluster(each_etcd, tmp_path, {f"m{number}": addresses[number] for number in (1, 2, 3)})
     request.addfinalizer(cluster.stop)
-    check = create_checker(cluster)
+    check, started_at = create_checker(cluster), time.monotonic()
     for member in check().observed.evidence:
         assert member.metrics
         assert None not in vars(member.metrics).values()
         assert len(member.metrics.connected_peers) == 2
         assert member.metrics.received_bytes
+
+    # Only m1 will reach both others, so with another leader one member could not serve.
+    (first,) = (member for member in cluster.wait_until_healthy().members if member.name == "m1")
+    etcdctl = [each_etcd.with_name("etcdctl"), "--endpoints", ",".join(cluster.endpoints)]
+    subprocess.run([*etcdctl, "move-leader", f"{first.id:x}"], capture_output=True, check=True)
+    wait_until(
+        lambda: time.monotonic() - started_at > START_TIME_TOLERANCE_SECONDS + 1,
+        "a new process can be told from the first by its start time",
+    )
 
     # Nobody can connect to a member that listens at another peer port, but the member still connects to the others.
     for deaf in cluster.members[1:]:
