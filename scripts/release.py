@@ -46,7 +46,6 @@ SOURCE_GLOBS = (
     "functions/**/*.py",
     "functions/**/*.sh",
     "functions/**/*.awk",
-    "functions/**/*.awk",
     "layers/*.txt",
 )
 """The source files of the command and the stack, apart from the templates."""
