@@ -16,7 +16,6 @@ import os
 import re
 import subprocess
 import tempfile
-import threading
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Sequence
@@ -28,12 +27,14 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
 
-from bench.snapshot_check import MB_PER_VCPU, TRANSACTION_KEYS, write_keys
+from bench.results import MEGABYTES_PER_VCPU, PROVIDER_MEGABYTES
+from bench.snapshot_check import TRANSACTION_KEYS, write_keys
 from etcd_resize.model.membership import Identity, build_client_url
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.prefix_restore import compute_range_end
 from playground.host import tools
+from playground.host.threads import StoppableThread
 from playground.host.waiting import wait_until
 from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment
 from tests.support.events import STATE_PREFIX
@@ -42,7 +43,6 @@ from tests.support.fake_bucket import FakeBucket
 from tests.support.prefix_restore import RestoreRun
 from tests.support.process_stack import create_services_for_cluster, create_services_with_fake_aws
 
-FUNCTION_MB = 512
 VALUE_BYTES = 1000
 PREFIX = b"/bench/0"
 FIRST_OTHER_NUMBER = 10**32
@@ -112,10 +112,10 @@ class ClientWrites:
 @contextmanager
 def write_in_background(address: str) -> Iterator[ClientWrites]:
     """Write a key outside of the prefix during the block, without retries."""
-    writes, done = ClientWrites(), threading.Event()
+    writes = ClientWrites()
 
     def write_until_done() -> None:
-        while not done.wait(WRITE_INTERVAL_SECONDS):
+        while not writer.wait_for_stop(WRITE_INTERVAL_SECONDS):
             started_at = time.monotonic()
             try:
                 call_etcd(address, "put", WRITE_TIMEOUT_SECONDS, key=b"/other", value=b"1")
@@ -123,13 +123,12 @@ def write_in_background(address: str) -> Iterator[ClientWrites]:
                 writes.failures += 1
             writes.seconds.append(time.monotonic() - started_at)
 
-    writer = threading.Thread(target=write_until_done)
+    writer = StoppableThread(write_until_done, "writer")
     writer.start()
     try:
         yield writes
     finally:
-        done.set()
-        writer.join()
+        writer.stop()
 
 
 def read_peak_memory_mb(process_id: int) -> float:
@@ -229,7 +228,8 @@ def print_results(functions: Measurement, manual: Measurement) -> None:
         )
     print(
         f"\n`restore --prefix` takes {functions.seconds / manual.seconds:.2f} times as long as the manual way. On"
-        f" Lambda, its CPU time amounts to about {functions.cpu_seconds * MB_PER_VCPU / FUNCTION_MB:.0f} seconds."
+        " Lambda, its CPU time amounts to about"
+        f" {functions.cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES:.0f} seconds."
     )
 
 
@@ -257,7 +257,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print_results(functions, manual)
     is_complete = functions.restored_keys == manual.restored_keys == options.keys
     return (
-        0 if is_complete and not functions.writes.failures and functions.peak_memory_mb < FUNCTION_MB else 1
+        0
+        if is_complete and not functions.writes.failures and functions.peak_memory_mb < PROVIDER_MEGABYTES
+        else 1
     )
 
 

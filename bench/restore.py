@@ -11,7 +11,6 @@ import os
 import shutil
 import ssl
 import subprocess
-import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
@@ -28,6 +27,7 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
+from playground.host.threads import StoppableThread
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
@@ -137,22 +137,21 @@ def _run_command(world: World, *arguments: str) -> str:
 def _sample_function_usage(playground: Playground) -> Iterator[FunctionUsage]:
     """Sample the CPU time and the memory of the playground's Lambda functions while the block runs."""
     server = json.loads((playground.directory / "state.json").read_text(encoding="utf-8"))["cloud_pid"]
-    usage, done = FunctionUsage(), threading.Event()
+    usage = FunctionUsage()
     initial_seconds = {pid: seconds for pid, seconds, _ in _read_function_processes(server)}
 
     def sample_until_done() -> None:
-        while not done.wait(SAMPLE_SECONDS):
+        while not sampler.wait_for_stop(SAMPLE_SECONDS):
             for pid, seconds, memory in _read_function_processes(server):
                 usage.cpu_seconds_by_process[pid] = seconds - initial_seconds.get(pid, 0)
                 usage.peak_bytes = max(usage.peak_bytes, memory)
 
-    sampler = threading.Thread(target=sample_until_done)
+    sampler = StoppableThread(sample_until_done, "sampler")
     sampler.start()
     try:
         yield usage
     finally:
-        done.set()
-        sampler.join()
+        sampler.stop()
     if not usage.peak_bytes:
         raise PlaygroundError("found no process of a Lambda function")
 

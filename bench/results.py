@@ -17,7 +17,8 @@ MAX_SAM_TO_COMMAND_RATIO = 1.35
 MAX_RESTORE_RATIO = 1.5
 """``etcd-resize restore`` may take at most this many times as long as the script."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
-"""The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU."""
+"""The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU
+(https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
 
 
 def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

@@ -24,13 +24,12 @@ from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 
+from bench.results import MEGABYTES_PER_VCPU
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import snapshot_check
 from etcd_resize.planning.check_memory import MEGABYTE, NEW_STACK_MB
 from playground.host import tools
 
-MB_PER_VCPU = 1769
-"""Lambda allocates one vCPU for this much memory (https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
 TIMEOUT_SECONDS = 900
 SAMPLE_SECONDS = 0.05
 TRANSACTION_KEYS, TRANSACTION_BYTES = 1000, 1_000_000
@@ -152,7 +151,7 @@ def measure_growing_snapshots(version: str, memory_mb: int, value_bytes: int, co
             peak, seconds, result = measure_snapshot_check(snapshot, version, memory_mb)
             print(
                 f"| {count:,} | {value_bytes:,} | {snapshot.stat().st_size / 1e9:.2f} | {peak / MEGABYTE:.0f}"
-                f" | {seconds:.0f} | {seconds * max(1, MB_PER_VCPU / memory_mb):.0f} | {result} |",
+                f" | {seconds:.0f} | {seconds * max(1, MEGABYTES_PER_VCPU / memory_mb):.0f} | {result} |",
                 flush=True,
             )
             if not result.startswith("checked"):

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from etcd_resize.instance import base_user_data
 from etcd_resize.instance.on_instance import list_agent_programs, read_program
+from etcd_resize.model.log_keys import LOG_FOLDER
 from etcd_resize.model.specs import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -124,8 +125,6 @@ AGENT_UNIT, PREPARE_UNIT, LIMIT_LOGS_UNIT = "etcd-talk", "etcd-prepare", "etcd-l
 """The names of the units, without their suffixes."""
 RUNTIME_DIR = "/run/etcd-resize"
 """The agent's directory in memory, which it can write when the disk is full or read-only."""
-LOG_UPLOAD_FOLDER = "_logs/"
-"""The only folder of the stack's bucket to which an instance uploads its log."""
 JOURNAL_CONFIG_PATH = "/etc/systemd/journald.conf.d/00-etcd-resize.conf"
 _JOURNAL_CONFIG = join_lines("[Journal]", "SystemMaxUse=500M")
 """The journal's size limit. The user's drop-ins sort later, and override it. If journald is already running when this
@@ -231,7 +230,7 @@ def build_agent_files(
 def _build_log_upload_url_prefix(spec: MemberSpec) -> str:
     """Return the required prefix of every URL to which the instance uploads its log, or empty if it may not upload."""
     bucket_url = spec.upload_url_prefix.removesuffix(f"{spec.identity.cluster}/restore/")
-    return bucket_url and f"{bucket_url}{LOG_UPLOAD_FOLDER}"
+    return bucket_url and f"{bucket_url}{LOG_FOLDER}/"
 
 
 def get_overridable_variables(spec: MemberSpec) -> dict[str, str]:

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from etcd_resize.model.membership import DesiredMember
 
 LOG_FOLDER = "_logs"
+"""The only folder of the stack's bucket to which an instance uploads its log."""
 REQUESTED_LOG_FOLDER = f"{LOG_FOLDER}/requested"
 """The folder of the logs that ``etcd-resize logs`` requests. A lifecycle rule in template.yaml expires them."""
 SAVED_LOG_FOLDER = f"{LOG_FOLDER}/saved"

@@ -13,6 +13,8 @@ from etcd_resize.model.recovery_preview import (
 )
 from etcd_resize.planning.users import get_key_prefix
 
+MAX_NAME_BYTES = 200
+"""How many bytes of a key or of a user name are shown."""
 MAX_REPORTED_PREFIXES = 1000
 """The maximum number of prefixes in a summary, because Lambda limits the size of a response."""
 
@@ -41,9 +43,9 @@ def count_leases_by_prefix(
 
 
 def format_printable(name: bytes) -> str:
-    """Convert a key prefix or a user name to printable text from its first 200 bytes.
+    """Convert a key prefix or a user name to printable text from its first ``MAX_NAME_BYTES``.
 
     Keys are arbitrary bytes, so control characters are escaped before they can reach a terminal.
     """
-    text = name[:200].decode(errors="backslashreplace")
+    text = name[:MAX_NAME_BYTES].decode(errors="backslashreplace")
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)

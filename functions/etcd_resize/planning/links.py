@@ -68,15 +68,6 @@ class PeerLinks:
         """Return whether a majority of the voters responds, but their broken links do not allow a quorum."""
         return len(self.responding) >= compute_quorum_size(len(self.voters)) and not self.can_form_quorum()
 
-    def find_isolated_members(self) -> list[str]:
-        """Return the responding voters whose links to all other responding voters are broken."""
-        return [
-            member
-            for member in self.responding
-            if len(self.responding) > 1
-            and all(self.is_link_broken(member, peer) for peer in self.responding if peer != member)
-        ]
-
     def describe_broken_links(self) -> str:
         """Return a text such as "etcd-1 and etcd-2 cannot reach each other", or an empty string if all links work."""
         if not self.broken:

@@ -102,7 +102,7 @@ def select_patroni_leases(
     clusters: Iterable[PatroniCluster], lease_by_key: Mapping[bytes, int]
 ) -> frozenset[int]:
     """Return the leases that hold the leader locks and the member keys of these clusters, whatever their TTL."""
-    prefixes = {encode_key(cluster.prefix) for cluster in clusters}
+    prefixes = {convert_to_bytes(cluster.prefix) for cluster in clusters}
     return frozenset(
         lease
         for key, lease in lease_by_key.items()
@@ -123,10 +123,10 @@ def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniClu
         names = [*_ELECTION_KEY_NAMES]
         if restored_system_ids.get(cluster.prefix) != cluster.system_id:
             names += _TIMELINE_KEY_NAMES
-            puts[encode_key(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
-        deletions.update(encode_key(cluster.prefix + name) for name in names)
+            puts[convert_to_bytes(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
+        deletions.update(convert_to_bytes(cluster.prefix + name) for name in names)
         config = {**(_parse_config(cluster) or {}), "pause": True}
-        puts[encode_key(f"{cluster.prefix}config")] = json.dumps(config, separators=(",", ":")).encode()
+        puts[convert_to_bytes(f"{cluster.prefix}config")] = json.dumps(config, separators=(",", ":")).encode()
     return PausePlan(frozenset(deletions), puts)
 
 
@@ -152,8 +152,8 @@ def get_demotion_wait(summary: LeaseSummary | None) -> float:
     )
 
 
-def encode_key(text: str) -> bytes:
-    """Convert the text of a ``PatroniCluster`` back to the bytes that etcd stores."""
+def convert_to_bytes(text: str) -> bytes:
+    """Convert a field of a ``PatroniCluster``, such as its prefix, back to the bytes that etcd stores."""
     return text.encode(errors="surrogateescape")
 
 

@@ -12,13 +12,12 @@ from etcd_resize.model.key_values import GuardedWrite, LiveKey
 from etcd_resize.model.membership import NOSPACE_ALARM, ClusterView
 from etcd_resize.model.prefix_restore import Batch, KeyCategory, KeyTally
 from etcd_resize.planning import patroni
+from etcd_resize.planning.leases import MAX_NAME_BYTES, format_printable
 from etcd_resize.planning.rules import refuse_if_corrupt, wait_if_no_quorum
 from etcd_resize.planning.users import RESERVED_PREFIX
 
 MAX_NAMES = 5
 """The number of keys that a tally names, unless it has to name all."""
-MAX_NAME_BYTES = 200
-"""The length at which the name of a key is truncated."""
 MAX_PATRONI_DEPTH = 32
 """The number of levels of a key that are searched for the prefix of a Patroni cluster."""
 USABLE_QUOTA_FRACTION = 0.95
@@ -79,7 +78,9 @@ def list_parent_prefixes(key: bytes) -> list[bytes]:
 def find_patroni_prefixes(keys: Iterable[bytes]) -> set[bytes]:
     """Return the prefixes of the Patroni clusters among these keys. Patroni never uses the bare prefix ``/``."""
     markers = dict.fromkeys(filter(patroni.is_patroni_marker_key, keys), b"")
-    return {patroni.encode_key(cluster.prefix) for cluster in patroni.find_patroni_clusters(markers)} - {b"/"}
+    return {
+        patroni.convert_to_bytes(cluster.prefix) for cluster in patroni.find_patroni_clusters(markers)
+    } - {b"/"}
 
 
 def list_boundary_patroni_markers(keys: Sequence[bytes]) -> list[bytes]:
@@ -139,8 +140,7 @@ def add_to_tally(tally: KeyTally, keys: Sequence[bytes], *, name_all: bool = Fal
 
 def format_key(key: bytes) -> str:
     """Convert a key to printable text. Control characters and bytes that are not UTF-8 are escaped."""
-    text = key[:MAX_NAME_BYTES].decode(errors="backslashreplace")
-    escaped = "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+    escaped = format_printable(key)
     return f"{escaped}..." if len(key) > MAX_NAME_BYTES else escaped
 
 

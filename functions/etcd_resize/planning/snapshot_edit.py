@@ -144,4 +144,4 @@ def _index_keys(
 
 
 def _format_prefixes(clusters: Iterable[PatroniCluster]) -> tuple[str, ...]:
-    return tuple(format_printable(patroni.encode_key(cluster.prefix)) for cluster in clusters)
+    return tuple(format_printable(patroni.convert_to_bytes(cluster.prefix)) for cluster in clusters)

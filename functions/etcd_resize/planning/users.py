@@ -6,7 +6,7 @@ This module does no I/O.
 from __future__ import annotations
 
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.key_values import encode_key
 
 AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
 
@@ -136,8 +137,8 @@ def plan_add_user(
     other_readers = _validate_prefix_and_find_other_readers(prefix, existing)
     permission = {
         "permType": "READWRITE",
-        "key": _encode_key_base64(prefix.encode()),
-        "rangeEnd": _encode_key_base64(_compute_prefix_end(prefix.encode())),
+        "key": encode_key(prefix.encode()),
+        "rangeEnd": encode_key(_compute_prefix_end(prefix.encode())),
     }
     return [
         add_call,
@@ -182,7 +183,7 @@ def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[Us
 
 def encode_key_ranges(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
     """Encode key ranges in base64, as ``EtcdClient.first_keys`` expects them."""
-    return [(_encode_key_base64(start), _encode_key_base64(end)) for start, end in ranges]
+    return [(encode_key(start), encode_key(end)) for start, end in ranges]
 
 
 def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[str, str]]:
@@ -197,7 +198,7 @@ def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[s
     ranges, gap_start = [], b"\0"
     for start, end in sorted([*owned, (END_OF_KEYSPACE, END_OF_KEYSPACE)]):
         if gap_start < start:
-            ranges.append((_encode_key_base64(gap_start), _encode_key_base64(start)))
+            ranges.append((encode_key(gap_start), encode_key(start)))
         gap_start = max(gap_start, end)
     return ranges
 
@@ -216,11 +217,7 @@ def get_prefix_and_remaining_range(key: str, end: str) -> tuple[str, tuple[str, 
     skipped, next_key = (
         (prefix, _compute_prefix_end(prefix)) if has_two_levels else (decoded_key, decoded_key + b"\0")
     )
-    return skipped.decode(errors="replace"), (_encode_key_base64(next_key), end)
-
-
-def _encode_key_base64(key: bytes) -> str:
-    return b64encode(key).decode()
+    return skipped.decode(errors="replace"), (encode_key(next_key), end)
 
 
 def plan_remove_user(

@@ -44,7 +44,7 @@ def test_each_broken_link_is_named_once(size: int, broken: str, text: str) -> No
 
 def test_member_that_is_down_is_no_evidence_against_the_network() -> None:
     links = build_links(3, down="23")
-    assert (links.broken, links.is_partitioned(), links.find_isolated_members()) == ((), False, [])
+    assert (links.broken, links.is_partitioned()) == ((), False)
 
 
 def test_only_the_member_between_two_separated_members_is_indispensable() -> None:
