@@ -17,8 +17,6 @@ PAGE_FILE = ROOT / "docs/costs.md"
 CLUSTER_SIZES = (3, 7)
 
 PAGE_HEADER = """\
-<a id="what-it-costs-to-look-after-a-cluster"></a><a id="what-a-cluster-costs"></a>
-
 # Costs
 
 `make costs` calculates these monthly list prices of us-east-1 from the templates.
@@ -32,9 +30,6 @@ Not included:
 writes, and reads from another zone.
 """
 ALL_METRICS_SECTION = """
-<a id="cloudwatchmetricsalarms-the-default"></a>\
-<a id="cloudwatchmetricsall-also-the-figures-of-each-member-and-a-dashboard"></a>
-
 ## CloudWatchMetrics=all
 
 By default, CloudWatch receives a metric only while it can make an alarm fire, and charges for it only in those

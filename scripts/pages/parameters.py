@@ -35,14 +35,6 @@ DOCUMENTATION_LINKS = {
     "TlsAuthorities": "tls.md#change-the-certificate-authority",
 }
 """The page that explains each parameter in more detail."""
-LEGACY_ANCHORS = {
-    "Cluster": "the-cluster",
-    "Replace members": "replace-members-by-choosing-the-other-colour",
-    "Authentication": "users-of-etcd",
-    "Instances": "machines",
-    "Functions": "the-function",
-}
-"""The anchor that a group had in earlier releases."""
 PAGE_HEADER = """\
 # Parameters
 
@@ -65,8 +57,7 @@ def render_page(template: Mapping[str, Any]) -> str:
             for name in group["Parameters"]
         }
         title = group["Label"]["default"]
-        anchor = f'\n<a id="{LEGACY_ANCHORS[title]}"></a>\n' if title in LEGACY_ANCHORS else ""
-        parts.append(f"{anchor}\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
+        parts.append(f"\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
         parts += [f"| {names} | {row} |\n" for row, names in _merge_numbered_rows(rows).items()]
     return "".join(parts)
 

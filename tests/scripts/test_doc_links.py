@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import tarfile
 from collections import Counter
 from pathlib import Path
+
+import pytest
 
 from playground.host.tools import ROOT
 from tests.support import doc_pages
@@ -25,7 +28,7 @@ def list_heading_anchors(page: Path) -> set[str]:
 
 
 def is_valid_link_target(page: Path, anchor: str) -> bool:
-    """Return whether a link resolves without relying on a legacy anchor or on a page that only redirects."""
+    """Return whether a link leads to a file, or to a heading of a page."""
     if page.suffix != ".md" or not page.exists():
         return page.exists()
     return anchor in list_heading_anchors(page) if anchor else bool(list_heading_anchors(page))
@@ -51,6 +54,19 @@ def test_each_link_in_a_message_or_a_template_leads_to_a_section() -> None:
         link for source in sources for link in DOC_PATH_PATTERN.findall(source.read_text(encoding="utf-8"))
     }
     assert len(links) > 8
+    assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
+
+
+@pytest.mark.parametrize("archive", sorted(ROOT.glob("tests/releases/*.tar.gz")), ids=lambda path: path.name)
+def test_each_link_that_an_earlier_release_prints_leads_to_a_section(archive: Path) -> None:
+    with tarfile.open(archive) as release:
+        sources = [
+            source.read().decode()
+            for member in release
+            if member.name.endswith((".py", ".yaml")) and (source := release.extractfile(member))
+        ]
+    links = {link for source in sources for link in DOC_PATH_PATTERN.findall(source)}
+    assert links
     assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
 
 
