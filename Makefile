@@ -167,9 +167,10 @@ costs: .venv/stamp ## generate docs/costs.md: the cost of running a cluster
 WORKERS := 2
 TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
 
-# Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy.
+# Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy. The slower tests keep
+# two workers, because their real clients have timeouts of a few seconds.
 .PHONY: test
-test test-ci: WORKERS := 3
+test: WORKERS := 3
 test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"

@@ -20,6 +20,7 @@ from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until
+from playground.load.memory_disk import move_data_to_memory_disk
 from playground.load.world import World
 from tests.support import kubernetes
 from tests.support.clients import (
@@ -41,6 +42,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 (KUBEADM_CONFIG,) = read_code_samples("docs/kubernetes.md", "yaml")
 (ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Configure kubeadm"]
 (RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Change the certificate authority"]
+MEMBER_DISK_BYTES = 2 * 1024**3
 LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
 """etcd's errors for a write that it drops while the leadership moves."""
 
@@ -74,9 +76,16 @@ class KubernetesStack:
         cleanup.callback(self.registry.tear_down)
         self._change_count = 0
 
-    def create(self, **parameters: str) -> None:
-        # Use the defaults.
+    def create(self, *, own_disks: bool = False, **parameters: str) -> None:
+        """Create a cluster of three with the default timeouts, and start its clients.
+
+        With ``own_disks``, each member keeps its data in memory. On a shared disk, one member's defragmentation or
+        another test can stall the log of all members for longer than a short lease lasts. On AWS, each has a volume.
+        """
         self.world.resize(3, StabilizationSeconds="5", TimeoutSeconds="600", **parameters)
+        if own_disks:
+            for number in (1, 2, 3):
+                self._cleanup.enter_context(move_data_to_memory_disk(self.world, number, MEMBER_DISK_BYTES))
         self.start_clients(ADD_CERTIFICATE_COMMANDS)
 
     def start_clients(self, commands: list[str], **registry: str) -> None:
@@ -243,7 +252,7 @@ def cluster(
 
 @pytest.mark.ci
 def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: KubernetesStack) -> None:
-    cluster.create()
+    cluster.create(own_disks=True)
     cluster.run_changes("resize 5", "resize 3")
     with cluster.add_ballast(DRAIN_THRESHOLD_BYTES // 10**6 + 1):
         cluster.defragment()

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 from etcd_resize.errors import EtcdResizeError
@@ -15,10 +14,9 @@ from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
+from playground.load.memory_disk import move_data_to_memory_disk
 
 MIB = 1024**2
-DATA_DIRECTORY = "root/var/lib/etcd/default"
-"""The data directory of a process machine, relative to the machine's folder."""
 SMALL_DISK_BYTES = 200 * MIB
 """The size of a small disk. An empty etcd needs about 125 MiB of it for two files of its write-ahead log."""
 LARGE_VALUE = "-" * 10**6
@@ -44,25 +42,6 @@ def _wait_for_status(world: FaultWorld, *texts: str) -> str:
     return outputs[-1]
 
 
-@contextlib.contextmanager
-def _move_data_to_small_disk(world: FaultWorld, number: int) -> Iterator[Path]:
-    """Restart a member with its data directory on a small file system in memory, and yield that directory."""
-    machine = world.get_machine(number)
-    directory, saved = machine.folder / DATA_DIRECTORY, machine.folder / "saved-data"
-    world.kill(number)
-    directory.rename(saved)
-    directory.mkdir()
-    options = f"size={SMALL_DISK_BYTES},mode=700"
-    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", directory], check=True)
-    try:
-        shutil.copytree(saved, directory, dirs_exist_ok=True)
-        world.restart(number)
-        world.wait_for_healthy_voters(world.size)
-        yield directory
-    finally:
-        subprocess.run(["umount", "--lazy", directory], check=True)
-
-
 def _fill_disk(directory: Path, free_bytes: int) -> None:
     """Enlarge a file named ``filler`` on a small disk until only ``free_bytes`` are left."""
     if not directory.is_mount():
@@ -83,7 +62,7 @@ def check_member_with_full_disk_is_replaced(world: FaultWorld, _: ResponseMailbo
     """Check that ``status`` warns of a filling disk, names it when etcd has stopped, and advises a replacement."""
     name, advice = f"{world.stack}-3", f"Next: etcd-resize --stack {world.stack} replace {world.stack}-3"
     world.make_leader(1)
-    with _move_data_to_small_disk(world, 3) as directory:
+    with move_data_to_memory_disk(world, 3, SMALL_DISK_BYTES) as directory:
         _fill_disk(directory, 10 * MIB)
         _wait_for_status(world, "a disk is filling up", f"{name} has", advice)
         _fill_disk(directory, 0)
@@ -94,7 +73,7 @@ def check_member_with_full_disk_is_replaced(world: FaultWorld, _: ResponseMailbo
 
 def check_only_member_survives_full_disk(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that ``status`` advises no rebuild if a full disk has stopped a cluster whose data is intact."""
-    with _move_data_to_small_disk(world, 1) as directory:
+    with move_data_to_memory_disk(world, 1, SMALL_DISK_BYTES) as directory:
         _fill_disk(directory, 0)
         _write_until_member_fails(world, 1)
         printed = _wait_for_status(world, f"{world.stack}-1: its disk is full")
