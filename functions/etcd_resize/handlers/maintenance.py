@@ -20,8 +20,10 @@ from etcd_resize.maintenance import authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, defragment_all
 from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import TakeSnapshot
 from etcd_resize.planning import housekeeping
+from etcd_resize.planning.recovery_sources import check_is_current_cluster
 
 logger = logging.getLogger(__name__)
 
@@ -55,8 +57,17 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
 
     The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
     the offsite bucket.
+
+    Raises Refused if a cluster answers that a recovery has replaced. A later repair would otherwise take the snapshot
+    of its discarded data for the newest one.
     """
     attributes: Attributes = {}
+
+    def read_view_of_current_cluster() -> ClusterView:
+        view, state = context.read_view(), context.stack.state
+        if state.recovery.number:
+            check_is_current_cluster(state, view)
+        return view
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:
         comparable = housekeeping.can_pause_for_hashing(step.source)
@@ -66,7 +77,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
         attributes["Source"] = step.source.name
 
     ControlLoop({TakeSnapshot: apply_snapshot_step}, context.stack.services.clock, context.deadline).run(
-        context.read_view, housekeeping.plan_snapshot
+        read_view_of_current_cluster, housekeeping.plan_snapshot
     )
     offsite_copies.copy_snapshot(context.stack, attributes["Snapshot"])
     return attributes

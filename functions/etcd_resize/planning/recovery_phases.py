@@ -39,6 +39,7 @@ from etcd_resize.planning.recovery_sources import (
     find_intact_majority_error,
     find_members_with_data,
     get_last_effective_recovery,
+    is_current_cluster,
 )
 
 
@@ -257,12 +258,8 @@ def is_current_cluster_working(state: State, observation: Observation) -> bool:
     Past the point of no return, and after the recovery has ended, a quorum of the old cluster does not count. Its
     members must be stopped again.
     """
-    view, checkpoint = observation.view, state.checkpoint
-    if not (view and view.has_quorum):
-        return False
-    if state.cluster_id:
-        return view.cluster_id == state.cluster_id
-    return not (checkpoint and checkpoint.cluster_id == view.cluster_id)
+    view = observation.view
+    return bool(view and view.has_quorum and is_current_cluster(state, view))
 
 
 def can_undo(state: State, survivors: SurvivingMembers) -> bool:

@@ -68,6 +68,46 @@ def get_last_effective_recovery(state: State) -> RecoveryRecord:
     return state.recovery if state.cluster_id else replace(state.recovery, stale_addresses=())
 
 
+def is_current_cluster(state: State, view: ClusterView) -> bool:
+    """Return whether the view shows the cluster that the stored state describes.
+
+    Instances that a recovery has left behind can form their old cluster again, at addresses that the state still lists.
+    The ID of a recovered cluster is stored before a second member is added, so until then, that cluster consists of
+    its bootstrap member alone.
+    """
+    if state.cluster_id:
+        return view.cluster_id == state.cluster_id
+    if not state.recovery.number:
+        return True
+    bootstrap_member = DesiredMember.parse(state.bootstrap_member)
+    if bootstrap_member is None or (state.checkpoint and state.checkpoint.cluster_id == view.cluster_id):
+        return False
+    return all(bootstrap_member.identity.address in member.hosts for member in view.members)
+
+
+def check_is_current_cluster(state: State, view: ClusterView) -> None:
+    """Raise Refused if the view shows a cluster that a recovery has replaced."""
+    if not is_current_cluster(state, view):
+        raise Refused(
+            "the cluster that a repair or restore has replaced still answers", f"run {REPAIR_COMMAND}"
+        )
+
+
+def find_current_members(state: State) -> list[ManagedMember]:
+    """Return the members that no recovery has left behind with the data of an earlier cluster."""
+    recovery = get_last_effective_recovery(state)
+    left_behind = {*recovery.stale_addresses, *recovery.abandoned_addresses}
+    return [managed for managed in state.members if managed.identity.address not in left_behind]
+
+
+def may_have_hidden_quorum(statuses: Collection[InstanceStatus]) -> bool:
+    """Return whether the agents report enough running members for a quorum, even if the functions see none.
+
+    ``statuses`` has one entry for each member of the current cluster.
+    """
+    return sum(map(_runs_steadily, statuses)) >= compute_quorum_size(len(statuses))
+
+
 def find_members_with_data(state: State, survivors: SurvivingMembers) -> dict[str, DesiredMember]:
     """Map the name of each responding member that still has the cluster's data on disk to that member.
 
@@ -93,13 +133,13 @@ def find_members_with_unknown_data(state: State, survivors: SurvivingMembers) ->
 
     Members whose data an earlier recovery has already given up are skipped.
     """
-    recovery = get_last_effective_recovery(state)
+    current_members = find_current_members(state)
     return [
         RecoverySource(managed.name, problem=_describe_silence(survivors, managed))
         for managed in survivors.members
         if survivors.get_instance_status(managed).state != READY
         and not survivors.is_instance_terminated(managed)
-        and managed.identity.address not in {*recovery.stale_addresses, *recovery.abandoned_addresses}
+        and managed in current_members
     ]
 
 

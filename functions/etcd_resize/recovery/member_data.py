@@ -6,7 +6,6 @@ etcd provides no snapshot in that state, so the instances upload their databases
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from dataclasses import dataclass
 from uuid import uuid4
 
@@ -14,14 +13,20 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS
+from etcd_resize.errors import Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
 from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
+from etcd_resize.model.records import State
 from etcd_resize.model.specs import InstanceStatus, UploadResult
 from etcd_resize.planning import patroni
+from etcd_resize.planning.recovery_sources import (
+    find_current_members,
+    is_current_cluster,
+    may_have_hidden_quorum,
+)
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
@@ -67,32 +72,36 @@ class MemberDataClient:
         """Return the Patroni clusters in the cluster's current data, or None if that is unknown.
 
         A working cluster is searched through etcd. Without a quorum, the member with the newest data uploads its
-        database if ``may_upload`` allows that. Data before ``min_revision`` says nothing about the present.
+        database if ``may_upload`` allows that. Data before ``min_revision`` says nothing about the present, and neither
+        does a cluster that a recovery has replaced.
         """
-        gateway = self.stack.connect_to_endpoints(self.stack.state.endpoints)
-        has_quorum = False
-        with suppress(Refused, Retryable):
-            has_quorum = gateway.view().has_quorum
+        state = self.stack.state
+        gateway = self.stack.connect_to_endpoints(state.endpoints)
         try:
-            if has_quorum:
-                return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
-            if may_upload and (member := self._find_member_with_newest_data(min_revision)):
+            view = _read_view_unless_no_member_responds(gateway)
+            if view and view.has_quorum:
+                if is_current_cluster(state, view):
+                    return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
+                logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
+            elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
                 return self.stack.services.restore_folder.find_patroni_clusters(self.upload_database(member))
         except (Refused, Retryable) as reason:
             logger.warning("cannot search the current data for Patroni clusters: %s", reason)
         return None
 
-    def _find_member_with_newest_data(self, min_revision: int) -> DesiredMember | None:
-        """Return the member that can upload the newest data, or None if no data has at least ``min_revision``."""
-        state = self.stack.state
-        statuses = self.stack.services.proxy.get_instance_statuses(
-            managed.identity for managed in state.members
-        )
+    def _find_member_with_newest_data(self, state: State, min_revision: int) -> DesiredMember | None:
+        """Return the member of the current cluster that can upload the newest data.
+
+        Return None if no data has at least ``min_revision``, or if etcd may still be writing to it.
+        """
+        members = find_current_members(state)
+        statuses = self.stack.services.proxy.get_instance_statuses(managed.identity for managed in members)
+        if may_have_hidden_quorum(statuses.values()):
+            return None
         revisions = {
             managed.desired: self.read_revision(managed.desired)
-            for managed in state.members
+            for managed in members
             if statuses[managed.identity].upload
-            and not (state.cluster_id and managed.identity.address in state.recovery.stale_addresses)
         }
         newest = max(revisions, key=revisions.__getitem__, default=None)
         return newest if newest and revisions[newest] >= max(min_revision, 1) else None
@@ -156,3 +165,17 @@ class MemberDataClient:
             1,
             self.stack.services.clock,
         )
+
+
+def _read_view_unless_no_member_responds(gateway: Gateway) -> ClusterView | None:
+    """Return the view of the cluster, or None if no member responds.
+
+    Any other error is raised, because the cluster may be working: the proxy function could not be invoked, or the
+    members reject the functions' user or certificate.
+    """
+    try:
+        return gateway.view()
+    except Retryable as reason:
+        if isinstance(reason, Unreached) or reason.problem.kind == "certificate":
+            raise
+        return None

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import READY
@@ -21,6 +21,7 @@ from etcd_resize.planning.recovery import (
     mark_unknown_if_unwritable,
 )
 from etcd_resize.planning.recovery_phases import Observation
+from etcd_resize.planning.recovery_sources import is_current_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 
 logger = logging.getLogger(__name__)
@@ -92,6 +93,9 @@ class RecoveryObserver:
         restore could not take its final snapshot.
         """
         view = self.try_read_cluster_view(state.endpoints)
+        # The instances that a recovery has abandoned may have formed their old cluster again.
+        if view and not (is_current_cluster(state, view) or _is_resumable_cluster(state, view)):
+            view = None
         if view is None and (
             other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot()]
         ):
@@ -118,8 +122,7 @@ class RecoveryObserver:
             hosts = {host for member in view.members for host in member.hosts}
             foreign_members = [url for url in foreign_members if parse_host(url) in hosts]
         check_no_foreign_members(foreign_members, has_quorum=has_quorum)
-        # The instances that a recovery has abandoned may have formed their old cluster again.
-        return view if view and state.cluster_id in {0, view.cluster_id} else None
+        return view
 
     def _get_client_urls_from_snapshot(self) -> list[str]:
         """Return the client URLs of the members that a snapshot lists.
@@ -137,15 +140,22 @@ class RecoveryObserver:
     def try_read_cluster_view(self, endpoints: Iterable[str]) -> ClusterView | None:
         """Return the members and health of the cluster at these endpoints, or None if they cannot be read.
 
-        Raises LockedOut if etcd rejects the login of the Lambda functions.
+        Raises LockedOut if etcd rejects the login of the Lambda functions, and Unreached if the proxy function could
+        not be invoked. In both cases, the cluster may be working.
         """
         try:
             return self._stack.connect_to_endpoints(endpoints).view()
-        except LockedOut:
+        except (LockedOut, Unreached):
             raise
         except (Refused, Retryable) as reason:
             logger.info("%s", reason)
             return None
+
+
+def _is_resumable_cluster(state: State, view: ClusterView) -> bool:
+    """Return whether the view shows the old cluster of a recovery that may still be undone."""
+    checkpoint = state.checkpoint
+    return bool(checkpoint and checkpoint.can_resume and checkpoint.cluster_id == view.cluster_id)
 
 
 def check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:

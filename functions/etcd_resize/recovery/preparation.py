@@ -22,7 +22,7 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.patroni import get_demotion_wait
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import PreparedData
-from etcd_resize.planning.recovery_sources import find_members_with_data
+from etcd_resize.planning.recovery_sources import find_abandoned_members, find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
 
 logger = logging.getLogger(__name__)
@@ -94,12 +94,18 @@ class DataPreparation:
 
         The member with the highest revision has all acknowledged writes, because a member applies a write before it
         acknowledges it. Among members with the same revision, the leader is preferred, because it has the most of
-        what has no revision: leases and users.
+        what has no revision: leases and users. A member that an earlier recovery has abandoned comes last, because it
+        has the data of an earlier cluster.
         """
         leader = old_view.leader.name if old_view and old_view.leader else ""
         members = find_members_with_data(self._stack.state, survivors)
         statuses = {name: survivors.statuses[member.identity] for name, member in members.items()}
-        newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
+        abandoned = find_abandoned_members(self._stack.state)
+        newest = max(
+            statuses,
+            key=lambda name: (name not in abandoned, statuses[name].revision, name == leader),
+            default="",
+        )
         if not newest or newest in survivors.legacy_member_names:
             raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)

@@ -35,6 +35,7 @@ from etcd_resize.errors import (
     Refused,
     Retryable,
     Unfinished,
+    Unreached,
 )
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd
@@ -421,9 +422,10 @@ class _RecoveryProcedure:
         state = self._stack.state
         deadline = min(self._clock.monotonic() + HEALTH_TIMEOUT_SECONDS, self._deadline)
         while 2 * resumed_count > len(state.members) and self._clock.monotonic() < deadline:
-            view = self._observer.try_read_cluster_view(state.endpoints)
-            if view and sum(member.health.serving for member in view.voters) >= resumed_count:
-                return
+            with suppress(Unreached):
+                view = self._observer.try_read_cluster_view(state.endpoints)
+                if view and sum(member.health.serving for member in view.voters) >= resumed_count:
+                    return
             self._clock.sleep(0.5)
 
     # --- Replies ---

@@ -32,6 +32,7 @@ from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
 from etcd_resize.planning import resize
+from etcd_resize.planning.recovery_sources import check_is_current_cluster
 from etcd_resize.planning.resize import DesiredState, ObservedState
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress, format_member_labels
 
@@ -490,7 +491,7 @@ class ClusterReconciler:
         """Return the current view of the cluster, or None if the cluster has not started yet.
 
         The instances in ``identities`` are polled in the same request. The cluster ID is stored when it is first
-        seen, and a different ID later raises Refused.
+        seen, and a different ID later raises Refused. So does a cluster that a recovery has replaced.
         """
         state = self._stack.state
         try:
@@ -503,6 +504,7 @@ class ClusterReconciler:
             return None
         self.executor.statuses |= statuses
         if not state.cluster_id:
+            check_is_current_cluster(state, view)
             self._stack.lock.write_state(state.with_cluster_id(view.cluster_id))
         elif state.cluster_id != view.cluster_id:
             raise Refused(

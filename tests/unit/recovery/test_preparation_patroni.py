@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview
 from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.recovery.member_data import MemberDataClient
+from tests.support import events
 from tests.support.fake_stack import FakeStack
 from tests.support.recovery_stacks import (
     create_damaged_stack,
@@ -92,3 +97,62 @@ def test_restore_is_refused_if_it_would_pause_other_clusters_than_the_user_was_t
     world.etcd.patroni_prefixes = after
     assert "/service/orders/" in request_recovery(world, confirmed_summary=summary, **request)["Refused"]
     assert not get_member_machine(world, 1).stopped
+
+
+def search_live_data(world: FakeStack) -> tuple[object, bool]:
+    """Return the result of the search for Patroni clusters, and whether a member has uploaded its database."""
+    client = MemberDataClient(world.stack(), events.STACK_ID, float("inf"))
+    clusters = client.find_patroni_clusters(50, may_upload=True)
+    return clusters, any(machine.upload and machine.upload.parts for machine in world.machines.values())
+
+
+def test_quorum_of_an_old_cluster_says_nothing_about_the_live_data() -> None:
+    world = create_damaged_stack(3)
+    world.etcd.patroni_prefixes = ORDERS
+    world.etcd.cluster_id += 1
+    assert search_live_data(world) == (None, False)
+
+
+@pytest.mark.parametrize("field", ["abandoned_addresses", "stale_addresses"])
+def test_member_that_was_left_behind_says_nothing_about_the_live_data(field: str) -> None:
+    world = create_damaged_stack(3, gone=(2, 3))
+    state, version = world.bucket.states[events.STATE_PREFIX]
+    addresses: dict[str, Any] = {field: (get_member_machine(world, 1).identity.address,)}
+    world.bucket.states[events.STATE_PREFIX] = (
+        replace(state, recovery=replace(state.recovery, **addresses)),
+        version,
+    )
+    assert search_live_data(world) == (None, False)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        Unreached("the function is throttled"),
+        LockedOut("authentication failed", ""),
+        Refused("the endpoints belong to different clusters", ""),
+        Retryable.from_problem(Problem("certificate", "no endpoint answers")),
+    ],
+)
+def test_database_is_not_uploaded_if_the_quorum_is_unknown(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    world = create_damaged_stack(3)
+
+    def fail(_: Gateway) -> None:
+        raise error
+
+    monkeypatch.setattr(Gateway, "view", fail)
+    assert search_live_data(world) == (None, False)
+
+
+def test_database_is_not_uploaded_if_a_majority_runs_behind_a_closed_client_port(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_damaged_stack(3)
+    world.etcd.hidden = {member.id for member in world.etcd.members}
+    build_status = world._build_status
+    monkeypatch.setattr(
+        world, "_build_status", lambda identity: replace(build_status(identity), etcd_uptime_seconds=600)
+    )
+    assert search_live_data(world) == (None, False)

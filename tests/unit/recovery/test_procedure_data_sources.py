@@ -8,9 +8,12 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Refused, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.patroni import PatroniHandling
-from etcd_resize.model.records import State
+from etcd_resize.model.records import REPLACING, State
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.recovery import parse_snapshot_time
@@ -370,3 +373,54 @@ def test_abandoned_member_replaces_unknown_data_only_if_that_is_given_up() -> No
 
 def test_abandoned_member_does_not_win_over_a_member_of_the_current_cluster() -> None:
     assert fetch_preview(create_stack_with_abandoned_member()).sources[0].member == "etcd-1"
+
+
+def test_last_snapshot_does_not_come_from_an_abandoned_member() -> None:
+    world = create_stack_with_abandoned_member()
+    request_recovery(world, "run-2", snapshot=take_fake_snapshot(world, 50))
+    assert world.bucket.snapshots[-1].endswith("-etcd-1")
+
+
+def test_failed_invocation_of_the_proxy_is_not_taken_for_a_lost_quorum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_damaged_stack(3)
+
+    def fail(_: Gateway) -> None:
+        raise Unreached("the function is throttled")
+
+    monkeypatch.setattr(Gateway, "view", fail)
+    assert request_recovery(world, snapshot=take_fake_snapshot(world, 50)) == {
+        "Refused": "the function is throttled"
+    }
+    assert not world.etcd.history
+
+
+def create_stack_whose_old_cluster_returns_before_the_replacement() -> FakeStack:
+    """Restore a snapshot while all instances are stopped, and start them again before they are replaced."""
+    world = create_damaged_stack(3, dead=(1, 2, 3))
+    snapshot, machines = take_fake_snapshot(world, 50), world.machines
+    world.machines, world.instances.stopped = {}, set(machines)
+    assert request_recovery(world, snapshot=snapshot) == {"Replace": "all"}
+    world.machines, world.instances.stopped, world.etcd.down = machines, set(), set()
+    return world
+
+
+def test_old_cluster_does_not_count_as_working_while_new_instances_are_awaited() -> None:
+    world = create_stack_whose_old_cluster_returns_before_the_replacement()
+    assert not fetch_preview(world).has_quorum
+    assert not fetch_preview(world, snapshot=world.bucket.snapshots[0]).has_quorum
+    assert "lost its quorum" in request_recovery(world, "run-2", lossless=True)["Refused"]
+
+
+def test_stack_update_does_not_adopt_the_old_cluster_instead_of_the_restored_one() -> None:
+    world = create_stack_whose_old_cluster_returns_before_the_replacement()
+    with pytest.raises(Refused, match="has replaced still answers: run etcd-resize repair"):
+        world.send_cluster_event([world.launch_member(f"etcd-{number}") for number in (1, 2, 3)], "replace")
+    assert (get_state(world).recovery.phase, get_state(world).cluster_id) == (REPLACING, 0)
+
+
+def test_scheduled_snapshot_is_not_taken_from_the_old_cluster() -> None:
+    world = create_stack_whose_old_cluster_returns_before_the_replacement()
+    with pytest.raises(Refused, match="has replaced still answers"):
+        run_maintenance_action(world.stack(), {"action": "snapshot"}, 800)
