@@ -88,8 +88,9 @@ def prepare_move(
         {"ClusterSize": requested["ClusterSize"]} if "ClusterSize" in requested else {},
         release_template.get_allowed_values(),
     )
-    move = plan_move(survey.describe_layout(account, stack, requested), members, arguments.zone)
-    if not arguments.dry_run and _is_replacing_automatically(account, stack, members):
+    layout = survey.describe_layout(account, stack, requested)
+    move = plan_move(layout, members, arguments.zone)
+    if not arguments.dry_run and _is_replacing_automatically(account, stack, members or layout.member_names):
         stack = _cancel_update_and_wait(account, stack, console)
     changes = {name: value for name, value in move.parameters.items() if name not in requested}
     return stack, replace(move, parameters=changes)

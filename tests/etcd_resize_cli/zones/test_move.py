@@ -159,17 +159,25 @@ def test_subnets_are_classified_by_their_route_tables() -> None:
 
 
 @pytest.mark.parametrize(
-    ("token", "status", "dry_run", "is_cancelled"),
+    ("members", "token", "status", "dry_run", "is_cancelled"),
     [
-        ("heal-etcd-2-17", "UPDATE_IN_PROGRESS", False, True),
-        ("heal-etcd-2-17", "UPDATE_IN_PROGRESS", True, False),
-        ("heal-etcd-2-17", "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS", False, False),
-        ("heal-etcd-3-17", "UPDATE_IN_PROGRESS", False, False),
-        ("", "UPDATE_IN_PROGRESS", False, False),
+        (["etcd-2"], "heal-etcd-2-17", "UPDATE_IN_PROGRESS", False, True),
+        (["etcd-2"], "heal-etcd-2-17", "UPDATE_IN_PROGRESS", True, False),
+        (["etcd-2"], "heal-etcd-2-17", "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS", False, False),
+        (["etcd-2"], "heal-etcd-3-17", "UPDATE_IN_PROGRESS", False, False),
+        (["etcd-2"], "", "UPDATE_IN_PROGRESS", False, False),
+        ([], "heal-etcd-3-17", "UPDATE_IN_PROGRESS", False, True),
+        ([], "", "UPDATE_IN_PROGRESS", False, False),
     ],
 )
 def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
-    monkeypatch: pytest.MonkeyPatch, token: str, status: str, *, dry_run: bool, is_cancelled: bool
+    monkeypatch: pytest.MonkeyPatch,
+    members: list[str],
+    token: str,
+    status: str,
+    *,
+    dry_run: bool,
+    is_cancelled: bool,
 ) -> None:
     monkeypatch.setattr("etcd_resize_cli.zones.survey.describe_layout", lambda *_: build_layout("a,b,c"))
     account = mock.Mock()
@@ -181,6 +189,6 @@ def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
     }
     arguments = Namespace(zone="c", dry_run=dry_run)
     stack, _ = prepare_move(
-        account, Stack("etcd", "id", status, {}, {}), ["etcd-2"], [], arguments, Console(quiet=True)
+        account, Stack("etcd", "id", status, {}, {}), members, [], arguments, Console(quiet=True)
     )
     assert (client.cancel_update_stack.called, stack.is_changing) == (is_cancelled, not is_cancelled)
