@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
@@ -53,23 +54,33 @@ def plan_stopping_abandoned_instances(account: Account, situation: Situation) ->
     if instances:
         labels = ", ".join(instance.label for instance in instances)
         yield Repair(
-            f"stop {labels}, which may still run the old cluster", lambda: _stop_all(account, instances)
+            f"stop {labels}, which may still run the old cluster",
+            lambda: _stop_abandoned_instances(account, instances, situation.failed_zones),
         )
 
 
-def _stop_all(account: Account, instances: Collection[MemberInstance]) -> None:
-    """Stop the instances. One that EC2 still cannot stop is only reported, so that the other repairs can go on."""
-    running = {instance.label for instance in instances}
-    for instance in instances:
+def _stop_abandoned_instances(
+    account: Account, instances: Collection[MemberInstance], failed_zones: Collection[str]
+) -> None:
+    """Stop the instances concurrently, and report those that EC2 still cannot stop.
+
+    Such an instance is not an error, because the other repairs must go on.
+    """
+
+    def try_stop(instance: MemberInstance) -> bool:
         try:
-            members.stop_instance(account, instance.id, choose_stop_timeout(instance, ()))
+            members.stop_instance(account, instance.id, choose_stop_timeout(instance, failed_zones))
         except (ClientError, WaiterError) as error:
             if not power_failures.classify_error(error):
                 raise
             # The stop protection is on again, and would keep the health function from stopping the instance.
             for warning in permit_automatic_stop(account, [instance]):
                 print(warning)
-        else:
-            running.remove(instance.label)
+            return False
+        return True
+
+    with ThreadPoolExecutor(len(instances)) as pool:
+        results = zip(instances, pool.map(try_stop, instances), strict=True)
+        running = sorted(instance.label for instance, has_stopped in results if not has_stopped)
     if running:
-        print(f"EC2 still cannot stop {', '.join(sorted(running))}.")
+        print(f"EC2 still cannot stop {', '.join(running)}.")

@@ -1,6 +1,6 @@
-"""Stop the instances of an old cluster that a recovery had to leave running.
+"""Stop and keep track of the instances of an old cluster that a recovery had to leave running.
 
-The health function calls this module every minute, and ``planning.fencing`` selects the instances.
+The health function tries to stop them every minute, and ``planning.fencing`` selects the instances.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import logging
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.records import State
+from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.fencing import list_instances_to_fence
 
 logger = logging.getLogger(__name__)
@@ -27,3 +28,20 @@ def stop_abandoned_instances(services: Services, state: State) -> None:
                 services.instances.force_stop(instance)
         except Refused as error:
             logger.warning("%s", error)
+
+
+def find_terminated_abandoned_instances(services: Services, state: State) -> set[str]:
+    """Return the IDs of the abandoned instances that EC2 has finished terminating.
+
+    An instance is left out if EC2 does not report its state, because it may still be running.
+    """
+    terminated = set()
+    for instance in list_instances_to_fence(state):
+        try:
+            status = services.instances.get_state_and_scheduled_stop(instance)
+        except Refused as error:
+            logger.warning("%s", error)
+            continue
+        if status.state == TERMINATED and not status.is_shutting_down:
+            terminated.add(instance)
+    return terminated

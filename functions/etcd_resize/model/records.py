@@ -262,7 +262,8 @@ class RecoveryRecord:
     """The addresses of members whose instances were down during the recovery, and that have not rejoined since. If
     such an instance starts, its etcd continues as a member of the old cluster."""
     unstopped_instances: tuple[str, ...] = ()
-    """The instances that this or an earlier recovery has abandoned while EC2 could not stop them."""
+    """The instances that this or an earlier recovery has abandoned while EC2 could not stop them. A stack update
+    drops those that have been terminated, or whose members have rejoined."""
     phase: RecoveryPhase = ""
     """The current phase. It is empty before the first recovery, and after release 0.6 or older has written the state.
     Those releases read ``unfinished`` and ``paused_instances`` instead, so both are always written, too."""

@@ -8,10 +8,11 @@ a write. Enough of them for the old quorum form a second cluster.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import DesiredMember, compute_quorum_size
-from etcd_resize.model.records import State
+from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.planning.recovery import SurvivingMembers
 
@@ -106,3 +107,15 @@ def list_instances_to_fence(state: State) -> list[str]:
         if managed.identity.address not in state.recovery.abandoned_addresses
     }
     return [instance for instance in state.recovery.unstopped_instances if instance not in rejoined]
+
+
+def prune_unstopped_instances(state: State, terminated: Collection[str]) -> RecoveryRecord:
+    """Return the recovery record without the instances that can never run the old cluster again.
+
+    These are the ``terminated`` instances, and those whose members have rejoined. A stopped instance stays in the
+    record, because somebody may start it.
+    """
+    if state.checkpoint:
+        return state.recovery
+    remaining = tuple(instance for instance in list_instances_to_fence(state) if instance not in terminated)
+    return replace(state.recovery, unstopped_instances=remaining)

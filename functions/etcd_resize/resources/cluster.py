@@ -21,6 +21,7 @@ from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
 from etcd_resize.maintenance.member_logs import LogSaver
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
@@ -32,6 +33,7 @@ from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
 from etcd_resize.planning import resize
+from etcd_resize.planning.fencing import prune_unstopped_instances
 from etcd_resize.planning.recovery_sources import check_is_current_cluster
 from etcd_resize.planning.resize import DesiredState, ObservedState
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress, format_member_labels
@@ -534,9 +536,11 @@ class ClusterReconciler:
     def _record_reconciliation(self, view: ClusterView) -> None:
         """Record that the cluster has the desired members, and drop the members that have left from the state."""
         state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
+        terminated = find_terminated_abandoned_instances(self._services, state)
         self._stack.lock.write_state(
             replace(
                 state,
+                recovery=prune_unstopped_instances(state, terminated),
                 members=tuple(
                     managed for managed in state.members if view.find_member_by_url(managed.identity.peer_url)
                 ),

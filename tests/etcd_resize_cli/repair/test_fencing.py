@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+import threading
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import WaiterError
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
-from etcd_resize.planning.fencing import check_recovery_can_leave_running, list_instances_to_fence
-from etcd_resize_cli.diagnosis.findings import diagnose_problems
+from etcd_resize.model.specs import TERMINATED, Ec2Status
+from etcd_resize.planning.fencing import (
+    check_recovery_can_leave_running,
+    list_instances_to_fence,
+    prune_unstopped_instances,
+)
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
@@ -191,3 +201,54 @@ def test_restart_without_a_quorum_refuses_the_members_that_a_recovery_has_abando
     assert isinstance(refusal, RestartRefusal)
     assert refusal.reason.startswith("etcd-2 etcd-3: left behind")
     assert plan_next_restart(report, ["etcd-1"], stopped=["etcd-1"]) == RestartBatch(("etcd-1",))
+
+
+def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    both_are_stopping, timeouts = threading.Barrier(2, timeout=10), {}
+
+    def hang(_: object, instance: str, timeout_seconds: float) -> None:
+        timeouts[instance] = timeout_seconds
+        both_are_stopping.wait()
+        raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
+
+    monkeypatch.setattr(members, "stop_instance", hang)
+    instances = [
+        MemberInstance(f"etcd-{number}", "", f"i-{number}", "running", zone="b") for number in (2, 3)
+    ]
+    situation = Situation({"has_quorum": False, "unstopped": ["i-2", "i-3"]}, instances, failed_zones={"b"})
+    (repair,) = fencing.plan_stopping_abandoned_instances(Mock(), situation)
+    repair.perform()
+    assert timeouts == dict.fromkeys(("i-2", "i-3"), fencing.FAILED_ZONE_STOP_TIMEOUT_SECONDS)
+    assert capsys.readouterr().out == "EC2 still cannot stop etcd-2 (i-2), etcd-3 (i-3).\n"
+
+
+def test_an_update_forgets_the_abandoned_instances_that_are_known_to_be_terminated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(5)
+    gone, hanging, running = (get_instance(world, number) for number in (3, 4, 5))
+    lose_zone(world, 3, 4, 5)
+    run_repair(world, "etcd-3", "etcd-4", "etcd-5")
+    get_state = world.instances.get_state_and_scheduled_stop
+    states = {
+        gone: Ec2Status(TERMINATED),
+        hanging: Ec2Status(TERMINATED, is_shutting_down=True),
+        running: Ec2Status("running"),
+    }
+    monkeypatch.setattr(
+        world.instances, "get_state_and_scheduled_stop", lambda it: states.get(it) or get_state(it)
+    )
+    SimulatedOperations(world).update_stack("etcd-3, etcd-4, etcd-5")
+    assert {*world.state.recovery.unstopped_instances} == {hanging, running}
+
+
+def test_an_instance_whose_member_has_rejoined_is_forgotten_unless_the_recovery_can_be_undone() -> None:
+    world = create_stack(3)
+    lose_zone(world, 2, 3)
+    run_repair(world, "etcd-2", "etcd-3")
+    recovery = world.state.recovery.with_rejoined_member(get_host(world, 2).machine.identity.address)
+    state = replace(world.state, recovery=recovery)
+    assert prune_unstopped_instances(state, ()).unstopped_instances == (get_instance(world, 3),)
+    assert prune_unstopped_instances(replace(state, checkpoint=RecoveryCheckpoint()), ()) == recovery
