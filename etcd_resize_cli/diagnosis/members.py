@@ -46,6 +46,7 @@ EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
 STOP_TIMEOUT_SECONDS = 600.0
 """How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
+ZONE_FAILURE_ADVICE = "Its availability zone may have failed, or may lack capacity: run etcd-resize status"
 VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time after its launch."""
 
@@ -252,38 +253,53 @@ def stop_and_start_instance(account: Account, instance: str, user_data: bytes | 
     """Stop and start an instance, which keeps its data but may move it to another host.
 
     ``user_data`` replaces the instance's UserData. Even if a step fails, the instance is started again with its
-    previous protection. Raise CommandError if it hangs in the state ``stopping``, in which it cannot be started.
+    previous protection, unless it hangs in the state ``stopping``. Raise CommandError if EC2 is unable to stop or
+    start the instance.
     """
-    is_hanging = False
     try:
         stop_instance(account, instance)
         if user_data is not None:
             account.client("ec2").modify_instance_attribute(
                 InstanceId=instance, UserData={"Value": user_data}
             )
-    except WaiterError as error:
-        if not (is_hanging := power_failures.classify_error(error) == power_failures.TIMEOUT_CODE):
-            raise
-        raise CommandError(
-            f"EC2 has not stopped {instance} in time, so it was not started again. Its availability zone may have"
-            " failed: run etcd-resize status"
-        ) from error
-    finally:
-        if not is_hanging:
+    except BaseException as error:
+        code = power_failures.classify_error(error)
+        if code == power_failures.TIMEOUT_CODE:
+            raise CommandError(
+                f"EC2 has not stopped {instance} in time, so it was not started again. {ZONE_FAILURE_ADVICE}"
+            ) from error
+        if not code:
             start_instance(account, instance)
+            raise
+        # The stop may have begun despite the error. EC2 also accepts the start of an instance that has never
+        # stopped, so this start must not erase the record of the failed stop.
+        with suppress(ClientError):
+            _request_start(account, instance)
+        raise CommandError(f"EC2 could not restart {instance} ({code}). {ZONE_FAILURE_ADVICE}") from error
+    try:
+        start_instance(account, instance)
+    except ClientError as error:
+        if not (code := power_failures.classify_error(error)):
+            raise
+        raise CommandError(f"EC2 could not start {instance} ({code}). {ZONE_FAILURE_ADVICE}") from error
 
 
 def start_instance(account: Account, instance: str) -> None:
     """Start an instance, without waiting until it has booted."""
-    ec2 = account.client("ec2")
     with power_failures.record(instance, "start"):
-        _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
+        _request_start(account, instance)
+
+
+def _request_start(account: Account, instance: str) -> None:
+    """Ask EC2 to start an instance, and retry while the instance is still stopping."""
+    ec2 = account.client("ec2")
+    _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
 
 
 def stop_instance(account: Account, instance: str, timeout_seconds: float = STOP_TIMEOUT_SECONDS) -> None:
     """Stop an instance and wait until it has stopped. Its stop protection is lifted only temporarily."""
     ec2 = account.client("ec2")
-    with _suspend_stop_protection(ec2, instance), power_failures.record(instance, "stop"):
+    with power_failures.record(instance, "stop"), _suspend_stop_protection(ec2, instance):
         retryable_codes = ("OperationNotPermitted", "UnsupportedOperation")
         _retry_on_error_codes(lambda: ec2.stop_instances(InstanceIds=[instance]), *retryable_codes)
         waiter_config = {"Delay": 5, "MaxAttempts": int(timeout_seconds // 5) + 1}

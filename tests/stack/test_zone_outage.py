@@ -195,3 +195,61 @@ def test_automatic_replacement_does_not_block_a_move(
         wait_until(lambda: world.is_machine_replaced(old), "an instance that never answers is launched")
     assert "is rolled back first" in shell.deploy(["etcd-resize replace moves-3 --zone us-east-1b"])
     assert read_zone_letters(shell) == "aab"
+
+
+@pytest.mark.long
+def test_the_advice_leads_to_a_move_although_aws_does_not_announce_the_outage(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "quiet")
+    world.resize(3)
+    shell = DocShell(world, tmp_path)
+    with world.inject_fault("zone-outage", "us-east-1b fail unannounced"):
+        wait_until_unreachable(world, 2)
+        wait_until(lambda: world.read_cluster_view().has_quorum, "the others have a leader")
+        output, command = run_failing_status(shell)
+        assert command == "etcd-resize --stack quiet restart quiet-2", output
+        assert "the cause is unknown" in output
+        assert re.search("EC2 could not restart .* status", shell.run_commands([f"! {command}"]))
+        output, command = run_failing_status(shell)
+        assert re.search(r"EC2 could not stop quiet-2 .* in the zone us-east-1b \(InternalError\)", output), (
+            output
+        )
+        assert command == "etcd-resize --stack quiet replace quiet-2 --zone us-east-1a", output
+        shell.deploy([command])
+        assert read_zone_letters(shell) == "aac"
+
+
+@pytest.mark.long
+def test_repair_goes_on_if_the_stop_of_a_minority_hangs(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "hangs")
+    world.resize(3)
+    put_key(world, b"kept")
+    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    terminated, hanging = (world.get_machine(number).instance for number in (2, 3))
+    playground.unprotect_instances(terminated)
+    ec2.terminate_instances(InstanceIds=[terminated])
+
+    def read_state() -> str:
+        return str(
+            ec2.describe_instances(InstanceIds=[hanging])["Reservations"][0]["Instances"][0]["State"]["Name"]
+        )
+
+    with world.inject_fault("zone-outage", "us-east-1c"):
+        wait_until_unreachable(world, 3)
+        output = shell.run_commands(["! etcd-resize repair --yes"])
+        assert f"EC2 cannot stop hangs-3 ({hanging}) in us-east-1c: timeout" in output, output
+        assert "too few for the quorum of the old cluster" in output, output
+        assert read_state() == "stopping"
+        output, command = run_failing_status(shell)
+        assert "clients may still reach the old cluster" in output, output
+        assert command.startswith("etcd-resize --stack hangs replace hangs-2 hangs-3 SubnetIds="), output
+        put_key(world, b"keen")
+    wait_until(lambda: read_state() == "stopped", "EC2 has completed the stop")
+    output, command = run_failing_status(shell)
+    assert "old cluster" not in output
+    shell.deploy([command])
+    world.wait_for_healthy_voters(3)
+    assert read_test_keys(world) == {b"kept", b"keen"}

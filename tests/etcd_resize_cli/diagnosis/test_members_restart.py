@@ -31,7 +31,10 @@ class FakeEc2:
 
     def _raise_pending_error(self, operation: str) -> None:
         if codes := self._pending_errors.get(operation):
-            raise ClientError({"Error": {"Code": codes.pop(0), "Message": "not now"}}, operation)
+            code = codes.pop(0)
+            status = 500 if code in {"InternalError", "InsufficientInstanceCapacity"} else 400
+            response: Any = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
+            raise ClientError(response, operation)
 
     def describe_instance_attribute(self, **_: object) -> dict[str, Any]:
         return {
@@ -40,6 +43,7 @@ class FakeEc2:
         }
 
     def modify_instance_attribute(self, **attributes: Any) -> None:
+        self._raise_pending_error("modify")
         if "DisableApiStop" in attributes:
             self.protected = attributes["DisableApiStop"]["Value"]
         else:
@@ -107,3 +111,24 @@ def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
     with pytest.raises(CommandError, match="availability zone may have failed"):
         members.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert power_failures.read("i-1")
+
+
+@pytest.mark.parametrize(
+    ("operation", "code", "action", "state"),
+    [
+        ("modify", "InternalError", "stop", "running"),
+        ("stop", "InternalError", "stop", "running"),
+        ("wait", "InternalError", "stop", "running"),
+        ("start", "InsufficientInstanceCapacity", "start", "stopped"),
+    ],
+)
+def test_a_restart_that_ec2_cannot_perform_points_to_status_and_leaves_it_the_evidence(
+    operation: str, code: str, action: str, state: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    ec2 = FakeEc2(**{operation: [code]})
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    with pytest.raises(CommandError, match=rf"\({code}\).*run etcd-resize status"):
+        members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    failure = power_failures.read("i-1")
+    assert failure
+    assert (failure.action, failure.code, ec2.state, ec2.protected) == (action, code, state, True)
