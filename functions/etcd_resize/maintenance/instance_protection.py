@@ -12,8 +12,11 @@ import logging
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError
+from etcd_resize.planning.replacement import STABLE_STACK_STATUSES
 
-IDLE_STACK_STATUSES = frozenset({"CREATE_COMPLETE", "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"})
+IDLE_STACK_STATUSES = frozenset(
+    {*STABLE_STACK_STATUSES, "UPDATE_ROLLBACK_COMPLETE", "IMPORT_ROLLBACK_COMPLETE"}
+)
 """The statuses of a stack in which CloudFormation is not about to terminate an instance."""
 
 logger = logging.getLogger(__name__)

@@ -28,6 +28,16 @@ def test_hourly_run_restores_lifted_protection(monkeypatch: pytest.MonkeyPatch) 
     assert instance in world.instances.protected
 
 
+@pytest.mark.parametrize(
+    "status", ["IMPORT_COMPLETE", "IMPORT_ROLLBACK_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"]
+)
+def test_protection_is_restored_after_an_import_or_a_rollback(status: str) -> None:
+    world, instance = create_cluster_with_unprotected_instance()
+    world.stacks.stack = replace(world.stacks.stack, status=status)
+    reconcile_protection_of_all_stacks(world.stack().services)
+    assert instance in world.instances.protected
+
+
 def test_stack_without_protection_stays_unprotected() -> None:
     world = FakeStack(settings={"ProtectMachines": "false"})
     world.create_cluster(3)
