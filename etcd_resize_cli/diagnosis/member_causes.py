@@ -74,7 +74,7 @@ def describe_slowness(report: Mapping[str, Any], name: str) -> tuple[str, str]:
 
 def find_type_with_twice_the_memory(instance_type: str) -> str:
     """Return the next larger instance type of the same family, or an empty string if none is known."""
-    family, _, size = instance_type.partition(".")
+    family, _, size = instance_type.strip().partition(".")
     return (
         f"{family}.{_SIZES_BY_MEMORY[_SIZES_BY_MEMORY.index(size) + 1]}"
         if size in _SIZES_BY_MEMORY[:-1]

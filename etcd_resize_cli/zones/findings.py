@@ -25,6 +25,7 @@ from etcd_resize_cli.diagnosis.findings import (
     get_member_address,
     list_affected_members,
 )
+from etcd_resize_cli.diagnosis.member_causes import find_type_with_twice_the_memory
 from etcd_resize_cli.zones.placement import Layout, find_critical_zone, parse_member_number
 
 EVIDENCE_LIFETIME_SECONDS = 3600.0
@@ -36,13 +37,6 @@ NO_CAPACITY_PATTERN = re.compile(
     rf"|{INSUFFICIENT_CAPACITY_CODE}"
 )
 EC2_SERVER_ERROR_PATTERN = re.compile(r"Service: (?:Amazon)?EC2[,;] Status Code: 5\d\d", re.IGNORECASE)
-NEXT_INSTANCE_SIZE = {
-    "micro": "small",
-    "small": "medium",
-    "medium": "large",
-    "large": "xlarge",
-    "xlarge": "2xlarge",
-}
 
 
 @dataclass(frozen=True)
@@ -239,8 +233,8 @@ def format_move_command(
 
 def _suggest_instance_type(situation: Situation) -> str:
     """Return the next larger instance type as ``InstanceType=TYPE``, or an empty string. It fits the same image."""
-    family, _, size = situation.parameters.get("InstanceType", "").strip().partition(".")
-    return f"InstanceType={family}.{NEXT_INSTANCE_SIZE[size]}" if size in NEXT_INSTANCE_SIZE else ""
+    larger_type = find_type_with_twice_the_memory(situation.parameters.get("InstanceType", ""))
+    return f"InstanceType={larger_type}" if larger_type else ""
 
 
 def diagnose_stranded_orphans(situation: Situation, failed_zones: Collection[str]) -> list[Problem]:

@@ -15,17 +15,15 @@ from etcd_resize.model.specs import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACH
 from etcd_resize.planning.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,
-    MIB,
     OPEN_FILES_REMEDY,
     SLOW_VOLUME_REMEDY,
     MemberEvidence,
     describe_memory_kills,
     describe_slow_fsyncs,
+    is_disk_full,
 )
 from etcd_resize.planning.links import NETWORK_REMEDY, PeerLinks
 
-FULL_DISK_BYTES = 64 * MIB
-"""etcd cannot run with less free space than this, because it allocates its next log file in advance."""
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""
 _NO_SPACE_ERROR, _IO_ERROR = "no space left on device", "input/output error"
@@ -93,8 +91,7 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
     if not status.is_known and _IO_ERROR in status.last_message.lower():
         remedy = "a restart attaches the volume again, and checks its file system"
         return Problem("io-error", f"its disk fails ({_quote(status.last_message)})", remedy)
-    free = status.disk_free_bytes
-    if (free is not None and free < FULL_DISK_BYTES) or status.disk_free_inodes == 0:
+    if is_disk_full(status):
         figures = member.describe_low_disk()
         return Problem(
             "disk", f"its disk is full ({figures})" if figures else "its disk is full", _FULL_DISK_REMEDY
@@ -103,7 +100,11 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
         return Problem("disk", f"its disk is too full ({member.describe_low_disk()})", _FULL_DISK_REMEDY)
     # An agent of release 0.6 or older measures nothing, but it may pass on the error of a failed write. The rest
     # of its message is not quoted, because it can name keys.
-    if free is None and not member.is_responding and _NO_SPACE_ERROR in status.last_message.lower():
+    if (
+        status.disk_free_bytes is None
+        and not member.is_responding
+        and _NO_SPACE_ERROR in status.last_message.lower()
+    ):
         return Problem("disk", f"its disk is full ({_quote(_NO_SPACE_ERROR)})", _FULL_DISK_REMEDY)
     return None
 

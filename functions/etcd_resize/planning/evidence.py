@@ -19,6 +19,8 @@ from etcd_resize.planning.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDO
 MIB = 1024**2
 LOW_DISK_FRACTION, LOW_DISK_BYTES = 0.15, 5 * 1024 * MIB
 """A disk is filling up if its free space is below both this fraction of its size and this number of bytes."""
+FULL_DISK_BYTES = 64 * MIB
+"""etcd cannot run with less free space than this, because it allocates its next log file in advance."""
 LOW_INODES = 1000
 """A disk is also filling up if it has room for fewer files than this."""
 NEARLY_ALL_FILES_FRACTION = 0.8
@@ -95,6 +97,12 @@ class MemberEvidence:
         return (
             f"{used:,} of its {limit:,} file descriptors" if used >= NEARLY_ALL_FILES_FRACTION * limit else ""
         )
+
+
+def is_disk_full(status: InstanceStatus) -> bool:
+    """Return whether an agent reports that the disk with etcd's data has too little room for etcd to run."""
+    free = status.disk_free_bytes
+    return (free is not None and free < FULL_DISK_BYTES) or status.disk_free_inodes == 0
 
 
 def describe_memory_kills(count: int) -> str:

@@ -15,13 +15,12 @@ from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quo
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.specs import READY, UNKNOWN, UNREACHABLE, InstanceStatus
+from etcd_resize.planning.evidence import is_disk_full
 from etcd_resize.planning.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery import SurvivingMembers
 
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""
-WAL_FILE_BYTES = 64_000_000
-"""The size of the file that etcd allocates for its write-ahead log. Without that much space, no cluster can start."""
 _DAMAGE_PATTERN = re.compile(
     r"panic|goroutine \d+|\.go:\d+|bbolt|invalid database|checksum error|corrupt|unexpected fault address"
     r"|file size too small",
@@ -261,5 +260,4 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
 
 
 def _is_disk_unwritable(status: InstanceStatus) -> bool:
-    is_full = status.disk_free_bytes is not None and status.disk_free_bytes < WAL_FILE_BYTES
-    return is_full or status.disk_free_inodes == 0 or bool(status.disk_read_only)
+    return is_disk_full(status) or bool(status.disk_read_only)
