@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '23'}
+        - {Key: 'etcd-resize:revision', Value: '24'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -236,6 +236,7 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/members/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/outages.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/pki/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/planned-restarts.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/refresh.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restarts.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restore/*'

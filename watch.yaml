@@ -342,6 +342,9 @@ Resources:
               - Effect: Allow # The lock that lets only one function at a time restart members.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/restarts.json
+              - Effect: Allow # To tell the health check that a member pauses on purpose.
+                Action: s3:PutObject
+                Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/planned-restarts.json
               - Effect: Allow # For etcd-resize logs, an instance uploads its log with a presigned URL.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/_logs/requested/*

@@ -17,6 +17,7 @@ from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.diagnosis.findings import HealthReport
 from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
 from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
 
 HEALTH_TIMEOUT_SECONDS = 300.0
@@ -41,6 +42,7 @@ def restart_members(
         console.print(
             f"Restarting {', '.join(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
         )
+        _announce_restarts(account, stack, report, batch.members, console)
         with console.status("restarting"):
             instances = {name: pending.pop(name) for name in batch.members}
             _restart_instances(account, instances.values(), user_data)
@@ -90,6 +92,19 @@ def _list_stopped_members(account: Account, stack: Stack) -> list[str]:
     instances = members.list_instances(account, stack)
     running = {instance.member for instance in instances if instance.state == "running"}
     return [instance.member for instance in instances if instance.member not in running]
+
+
+def _announce_restarts(
+    account: Account, stack: Stack, report: HealthReport, names: Collection[str], console: Console
+) -> None:
+    """Keep the health check from counting the restarts of healthy members. The others have dropped out already."""
+    member_ids = [
+        member["id"] for member in report.get("members", ()) if member["name"] in names and member["healthy"]
+    ]
+    if member_ids and not try_record_planned_restarts(account, stack, member_ids):
+        console.print(
+            "The restart could not be recorded in the stack's bucket, so it counts towards UnstableMembersAlarm."
+        )
 
 
 def _restart_instances(account: Account, instances: Collection[str], user_data: bytes | None) -> None:

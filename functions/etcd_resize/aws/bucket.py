@@ -23,7 +23,7 @@ from botocore.config import Config
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
 from etcd_resize.errors import Missing, Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.health_history import HealthHistory, PlannedRestarts
+from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
     KeyspaceSummary,
@@ -250,11 +250,14 @@ class StateStore(ObjectStore):
 
     def read_planned_restarts(self, prefix: str) -> PlannedRestarts:
         """Return when the stack has last restarted each member. The record is empty if the object does not exist."""
-        return self._read_record(PlannedRestarts, f"{prefix}/planned-restarts.json") or PlannedRestarts()
+        return (
+            self._read_record(PlannedRestarts, f"{prefix}/{PLANNED_RESTARTS_OBJECT_NAME}")
+            or PlannedRestarts()
+        )
 
     def write_planned_restarts(self, prefix: str, restarts: PlannedRestarts) -> None:
         """Store when the stack has last restarted each member."""
-        self._put_object(f"{prefix}/planned-restarts.json", _dump_json(to_dict(restarts)))
+        self._put_object(f"{prefix}/{PLANNED_RESTARTS_OBJECT_NAME}", _dump_json(to_dict(restarts)))
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         """Return the record of the last automatic replacement of all members. Raises Missing if it was deleted."""

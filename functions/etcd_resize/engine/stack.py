@@ -25,9 +25,10 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import sign_command
-from etcd_resize.model.membership import Identity, User
+from etcd_resize.model.membership import Identity, Member, User, format_hex_id
 from etcd_resize.model.records import LockRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.specs import ArchiveChecksums
+from etcd_resize.planning.trends import add_planned_restarts
 
 logger = logging.getLogger(__name__)
 
@@ -139,6 +140,20 @@ class Stack:
             yield
         finally:
             store.write_restart_lock_expiry(self.prefix, 0.0)
+
+    def record_planned_restart(self, member: Member) -> None:
+        """Tell the health check that a member is about to drop out on purpose, so that it raises no alarm.
+
+        A failure is logged and is not raised, because it must not block the maintenance.
+        """
+        store, now = self.services.state_store, self.services.clock.time()
+        try:
+            restarts = store.read_planned_restarts(self.prefix)
+            store.write_planned_restarts(
+                self.prefix, add_planned_restarts(restarts, [format_hex_id(member.id)], now)
+            )
+        except Refused as error:
+            logger.warning("the health check will count the restart of %s: %s", member.label, error)
 
     def fetch_settings_with_latest_etcd_releases(self, version: str) -> Settings:
         """Return a copy of the stack's settings that includes the checksums of the newest etcd patch releases.

@@ -122,10 +122,13 @@ class Defragmentation:
         if not self._has_lock:
             self._lock.enter_context(self.context.stack.hold_restart_lock(seconds))
             self._has_lock = True
+        self.context.stack.record_planned_restart(step.member)
         self.context.gateway.drain(step.member, (self._drainable_instances or {})[step.member.id])
 
     def _defragment_member(self, step: Defragment) -> None:
         seconds = self._require_time_to_defragment(step.member)
+        # The member answers no health check during its defragmentation.
+        self.context.stack.record_planned_restart(step.member)
         self.context.gateway.defragment(step.member)
         self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
         self._sizes_before[step.member.name] = step.member.health.db_size

@@ -19,13 +19,11 @@ from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Ret
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.health_history import PlannedRestarts
-from etcd_resize.model.membership import ClusterView, Identity, Member, format_hex_id, parse_host
+from etcd_resize.model.membership import ClusterView, Identity, Member, parse_host
 from etcd_resize.model.plan import RenewCertificate, RestartMember
 from etcd_resize.model.specs import CRL_ETCD_KEY
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
-from etcd_resize.planning.trends import select_recent_restarts
 
 CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
@@ -360,18 +358,8 @@ class AuthorityRotation:
 
     def restart_with_new_authorities(self, step: RestartMember) -> None:
         """Send the new CA bundle to a member's instance, and wait until the instance has restarted etcd."""
-        self._record_planned_restart(step.member)
+        self._stack.record_planned_restart(step.member)
         self._send_certificate_crl_and_ca_bundle(step.member, self._authority.build_signed_ca_bundle())
-
-    def _record_planned_restart(self, member: Member) -> None:
-        """Tell the health check that a member restarts on purpose. A failure is logged, and blocks no restart."""
-        store, now = self._stack.services.state_store, self._stack.services.clock.time()
-        try:
-            times = select_recent_restarts(store.read_planned_restarts(self._stack.prefix), now)
-            times[format_hex_id(member.id)] = now
-            store.write_planned_restarts(self._stack.prefix, PlannedRestarts(times))
-        except Refused as error:
-            logger.warning("the health check will count the restart of %s: %s", member.label, error)
 
     def _send_certificate_crl_and_ca_bundle(self, member: Member, authorities: str) -> None:
         """Send a member its certificate, the revocation list, and the CA bundle ``authorities``, if any.

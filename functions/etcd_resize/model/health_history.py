@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+PLANNED_RESTARTS_OBJECT_NAME = "planned-restarts.json"
+
 
 @dataclass(frozen=True)
 class MemberHistory:
@@ -43,7 +45,7 @@ class HealthHistory:
 
 @dataclass(frozen=True)
 class PlannedRestarts:
-    """The restarts that the stack has made on purpose, which the history does not count as dropouts."""
+    """The restarts and defragmentations that were made on purpose, which the history does not count as dropouts."""
 
     times: Mapping[str, float] = field(default_factory=dict)
     """The time of each member's last planned restart, by its hexadecimal ID."""

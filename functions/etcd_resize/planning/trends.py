@@ -27,12 +27,20 @@ LASTING_PARTITION_SECONDS = 150.0
 START_TIME_TOLERANCE_SECONDS = 2.0
 """Linux derives a process's start time from the time of the boot, which moves a little when the clock is set."""
 PLANNED_RESTART_SECONDS = 300.0
-"""For this long after the stack has restarted a member, a dropout of that member is attributed to the restart."""
+"""For this long after a planned restart or defragmentation, a dropout of that member is attributed to it."""
 
 
 def select_recent_restarts(restarts: PlannedRestarts, now: float) -> dict[str, float]:
     """Return the times of the planned restarts that can still explain a dropout, by the member's ID."""
-    return {member: time for member, time in restarts.times.items() if now - time < PLANNED_RESTART_SECONDS}
+    # The command records the time of the user's clock, which may be ahead.
+    return {
+        member: time for member, time in restarts.times.items() if abs(now - time) < PLANNED_RESTART_SECONDS
+    }
+
+
+def add_planned_restarts(restarts: PlannedRestarts, member_ids: Iterable[str], now: float) -> PlannedRestarts:
+    """Return the record with a restart of these members at the time ``now``, and without the outdated restarts."""
+    return PlannedRestarts({**select_recent_restarts(restarts, now), **dict.fromkeys(member_ids, now)})
 
 
 def update_history(
@@ -47,7 +55,7 @@ def update_history(
     """Return the history after a health check at the time ``now``.
 
     ``links`` is None if no member has responded. The history of another cluster, as it was before a restore, is
-    discarded. ``restarted`` has the IDs of the members that the stack has just restarted, which get no new dropout.
+    discarded. ``restarted`` has the IDs of the members that were just restarted on purpose, which get no new dropout.
     """
     known = previous.members if previous.cluster_id == cluster_id else {}
     metrics_by_id = {figures.member_id: figures for figures in metrics}

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import json
+import time
 from dataclasses import dataclass, field
 from typing import Any
 from unittest.mock import Mock
@@ -11,6 +13,9 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.model.health_history import PlannedRestarts
+from etcd_resize.model.serialization import from_dict
+from etcd_resize.planning.trends import select_recent_restarts
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
@@ -23,7 +28,20 @@ class FakeCluster:
     down: set[str] = field(default_factory=set)
     lacking_list: set[str] = field(default_factory=set)
     may_invoke_provider: bool = True
+    may_write_bucket: bool = True
     calls: list[str] = field(default_factory=list)
+    objects: dict[str, bytes] = field(default_factory=dict)
+    announced_before_restart: list[list[str]] = field(default_factory=list)
+
+    def get_object(self, **request: str) -> dict[str, Any]:
+        if request["Key"] not in self.objects:
+            raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
+        return {"Body": io.BytesIO(self.objects[request["Key"]])}
+
+    def put_object(self, **request: Any) -> None:
+        if not self.may_write_bucket:
+            raise ClientError({"Error": {"Code": "AccessDenied"}}, "PutObject")
+        self.objects[request["Key"]] = request["Body"]
 
     def build_report(self, *_: object) -> dict[str, Any]:
         members = [
@@ -42,6 +60,10 @@ class FakeCluster:
     def restart_instance(self, _: object, name: str, __: object) -> None:
         self.calls.append(f"restart {name}")
         self.down.discard(name)
+        stored = json.loads(self.objects.get("etcd/stacks/etcd/planned-restarts.json", b"{}"))
+        self.announced_before_restart.append(
+            [*select_recent_restarts(from_dict(PlannedRestarts, stored), time.time())]
+        )
 
     def send_list(self, *_: object) -> None:
         if not self.may_invoke_provider:
@@ -50,8 +72,9 @@ class FakeCluster:
         self.lacking_list &= self.down
 
     def restart(self, *names: str, tls: str = "on") -> str:
-        output, stack = io.StringIO(), Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": tls}, {})
-        procedure.restart_members(Mock(), stack, names, None, Console(file=output, soft_wrap=True))
+        output, account = io.StringIO(), Mock(client=lambda _: self)
+        stack = Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": tls}, {"SnapshotsBucket": "bucket"})
+        procedure.restart_members(account, stack, names, None, Console(file=output, soft_wrap=True))
         return output.getvalue()
 
 
@@ -118,3 +141,15 @@ def test_restart_without_a_view_continues_although_the_first_member_finds_no_quo
         with pytest.raises(CommandError, match="etcd-1, etcd-2, etcd-3: not healthy yet"):
             cluster.restart("etcd-1", "etcd-2", "etcd-3", tls="off")
     assert cluster.calls == ["restart etcd-1", "restart etcd-2", "restart etcd-3"]
+
+
+def test_the_health_check_learns_of_each_healthy_member_before_it_restarts(cluster: FakeCluster) -> None:
+    cluster.down = {"etcd-3"}
+    cluster.restart("etcd-1", "etcd-2", "etcd-3")
+    assert cluster.announced_before_restart == [[], ["etcd-1"], ["etcd-1", "etcd-2"]]
+
+
+def test_a_user_without_access_to_the_bucket_can_restart(cluster: FakeCluster) -> None:
+    cluster.may_write_bucket = False
+    assert "counts towards UnstableMembersAlarm" in cluster.restart("etcd-1")
+    assert cluster.calls == ["restart etcd-1"]

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from etcd_resize.errors import GaveUp, Refused, Retryable
+from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.planning.rules import can_drain_member
@@ -136,6 +137,25 @@ def test_large_member_is_drained_and_not_leader_during_defragmentation(
         ("etcd-1", ["etcd-1", "etcd-2", "etcd-3"]),
     ]
     assert world.bucket.read_restart_lock_expiry(STATE_PREFIX) == 0
+
+
+@pytest.mark.parametrize("in_use", [10**8, 3 * 10**8], ids=["paused", "drained"])
+def test_defragmented_members_do_not_count_as_dropouts(in_use: int) -> None:
+    world, _ = create_fragmented_cluster(3, in_use)
+
+    def count_dropouts_after_restart() -> list[int]:
+        for member in world.etcd.members:
+            world.etcd.metrics[member.id] = {"started_at": world.clock.now}
+        world.clock.now += 60
+        report = check_cluster_health(world.stack())
+        assert report
+        return [len(member.dropouts) for member in report.observed.history.members.values()]
+
+    count_dropouts_after_restart()
+    run_defragmentation(world)
+    assert count_dropouts_after_restart() == [0, 0, 0]
+    world.clock.now += 300
+    assert count_dropouts_after_restart() == [1, 1, 1]
 
 
 @pytest.mark.parametrize(("size", "in_use"), [(3, 10**8), (2, 3 * 10**8), (1, 3 * 10**8)])
