@@ -42,6 +42,7 @@ NewWorld = Callable[[Playground, str], World]
 PAGE = read_command_blocks("docs/tls.md")
 ((ADD_COMMAND, LIST_COMMAND, RENEW_COMMAND, REVOKE_OLD_COMMAND),) = PAGE["Application certificates"]
 ((REVOKE_COMMAND, DISCONNECT_COMMAND),) = PAGE["Revocation"]
+(RENEW_LEAKED_COMMAND,), (REVOKE_LEAKED_COMMAND,) = PAGE["An application's certificate has leaked"]
 (RENEW_SHARED_COMMAND,) = read_commands_inline("docs/tls.md", "etcd-resize client")
 (ADD_USER_COMMAND,), (ADD_KUBERNETES_COMMAND,), _, (ENABLE_AUTH_COMMAND,) = read_command_blocks(
     "docs/etcd-auth.md"
@@ -264,6 +265,12 @@ def test_application_with_a_secret_survives_a_ca_rotation(
         [True],
     )
     assert "forgotten cannot connect" in desk.run_commands(["etcd-resize status"])
+    fourth = install_bundle(RENEW_LEAKED_COMMAND)
+    assert "Restarted secrets-1" in desk.run_commands([REVOKE_LEAKED_COMMAND])
+    assert (try_credentials_on_each_member(third, world), try_credentials_on_each_member(fourth, world)) == (
+        [False],
+        [True],
+    )
     secret = playground.client("secretsmanager").get_secret_value(SecretId="etcd/orders")["SecretString"]
     assert re.fullmatch("[0-9a-f]{48}", json.loads(secret)["password"])
 
