@@ -30,56 +30,139 @@ class Promise:
 
 
 PROMISES = (
-    Promise("A function that is killed at any step continues, or rolls back", ("killed ",)),
     Promise(
-        "A cancelled update makes at most one more removal, which the next resize repairs", ("cancelled ",)
+        "If the provider function is killed at any step, the update continues or rolls back.",
+        ("killed ",),
     ),
-    Promise("A lost or repeated response costs at most a rollback", ("answer lost ", "answers twice")),
     Promise(
-        "A busy Lambda or a lost response from the VPC repeats no change",
+        "If you cancel an update, it rolls back. At most one more member is removed, and the next resize repairs"
+        " that.",
+        ("cancelled ",),
+    ),
+    Promise(
+        "If a response to CloudFormation is lost or sent twice, the update completes or rolls back.",
+        ("answer lost ", "answers twice"),
+    ),
+    Promise(
+        "If Lambda throttles the proxy function, or its response is lost, no change is made twice.",
         ("Lambda is busy ", "an answer from inside "),
     ),
-    Promise("A repeated event changes nothing", ("events one after", "events at the same time")),
     Promise(
-        "Only the stack that added a member removes it",
+        "If CloudFormation delivers an event again, the repeated event changes nothing.",
+        ("events one after", "events at the same time"),
+    ),
+    Promise(
+        "A stack cannot remove the members of another stack.",
         ("Delete for what never was", "events of another stack"),
     ),
-    Promise("Without a quorum, nothing changes", ("no quorum before ",)),
-    Promise("If the quorum is lost during a resize, the function waits", ("quorum lost in the middle of ",)),
-    Promise("An etcd that has had data never starts without it", ("the first of three comes back ",)),
-    Promise("A stack with a dead cluster can be deleted", ("stack deleted ",)),
     Promise(
-        "If a remaining member dies, hangs or is cut off, the update waits or rolls back",
+        "If the cluster has no quorum, a resize is refused and changes nothing.",
+        ("no quorum before ",),
+    ),
+    Promise(
+        "If the quorum is lost during a resize, the update waits for it, and rolls back if it does not return.",
+        ("quorum lost in the middle of ",),
+    ),
+    Promise(
+        "A member that has lost its data does not start a new, empty cluster.",
+        ("the first of three comes back ",),
+    ),
+    Promise(
+        "You can delete a stack whose cluster has no quorum, or does not answer.",
+        ("stack deleted ",),
+    ),
+    Promise(
+        "If a member that should stay dies, hangs or is cut off, the update waits for it or rolls back.",
         ("the leader ", "another voter "),
     ),
     Promise(
-        "A dead member can be removed",
+        "If a member that should leave dies, hangs or is cut off, it is removed anyway.",
         ("the one that leaves ", "two of five are dead", "five are replaced, "),
     ),
     Promise(
-        "A new member can die, and keeps its instance if it may vote",
+        "If a new member dies, the update waits for it or rolls back. If the member may already be a voter, its"
+        " instance is not terminated.",
         ("the newcomer ", "the successor ", "the second of two dies "),
     ),
-    Promise("An instance that does not get ready costs a rollback", ("the instance ", "etcd never starts")),
-    Promise("A new etcd that crashes costs a rollback", ("etcd crashes ", "the disk is full")),
-    Promise("Old v2 keys cost a rollback, never the quorum", ("an upgrade ",)),
-    Promise("A wrong clock has no effect", ("a machine's clock", "the function's clock")),
-    Promise("Changes of the members by other clients are kept", ("somebody ",)),
-    Promise("A full cluster gets a larger quota, and takes writes again", ("a full cluster",)),
-    Promise("A full disk is announced and named, and loses no write", ("a disk fills up ",)),
-    Promise("A partial partition is named, and loses no write", ("a partition ",)),
-    Promise("A failing EC2 costs a rollback", ("EC2 ",)),
-    Promise("A failing S3 costs a rollback", ("S3 ",)),
-    Promise("One update grows from one member to seven, or adds none", ("one to seven, ",)),
-    Promise("Two stacks can join one cluster at once", ("two stacks join ",)),
-    Promise("Certificates are renewed without a restart, even expired ones", ("certificates ",)),
-    Promise("Only a healthy cluster at rest is defragmented", ("half of the database ",)),
     Promise(
-        "Dead members are replaced one at a time, and not again after a failure", ("nobody comes when ",)
+        "If a new instance is not ready in time, the update rolls back.",
+        ("the instance ", "etcd never starts"),
     ),
-    Promise("Old images are replaced, and no image is tried twice", ("images are old, ",)),
-    Promise("Deleted state, large values or new users lose no write", ("a resize while ",)),
-    Promise("If a restore fails early, the old cluster serves again", ("a restore ",)),
+    Promise(
+        "If etcd keeps crashing on a new instance, the update rolls back.",
+        ("etcd crashes ", "the disk is full"),
+    ),
+    Promise(
+        "If the v2 API or its old keys prevent an upgrade, the update rolls back, and the cluster keeps its"
+        " quorum.",
+        ("an upgrade ",),
+    ),
+    Promise(
+        "A resize works even if the clock of an instance or of the provider function is an hour off.",
+        ("a machine's clock", "the function's clock"),
+    ),
+    Promise(
+        "If another client changes the cluster during an update, the update completes or is refused, and leaves"
+        " that client's members alone.",
+        ("somebody ",),
+    ),
+    Promise(
+        "If the database is full, you can replace the members with a larger quota, and the cluster accepts writes"
+        " again.",
+        ("a full cluster",),
+    ),
+    Promise(
+        "If a disk fills up, `status` reports it, and no acknowledged write is lost.",
+        ("a disk fills up ",),
+    ),
+    Promise(
+        "If some members cannot reach each other, `status` reports it, and no acknowledged write is lost.",
+        ("a partition ",),
+    ),
+    Promise(
+        "If calls to EC2 fail or are slow, the update completes or rolls back.",
+        ("EC2 ",),
+    ),
+    Promise(
+        "If calls to S3 fail or are slow, the update completes or rolls back.",
+        ("S3 ",),
+    ),
+    Promise(
+        "One update can grow the cluster from one member to seven. If one of the instances cannot install etcd,"
+        " no member is added.",
+        ("one to seven, ",),
+    ),
+    Promise(
+        "Two stacks can add members to the same cluster at the same time.",
+        ("two stacks join ",),
+    ),
+    Promise(
+        "Members get renewed certificates without a restart. A member whose certificate has expired returns with"
+        " the next renewal.",
+        ("certificates ",),
+    ),
+    Promise(
+        "The stack defragments only while all members are healthy and no resize is running.",
+        ("half of the database ",),
+    ),
+    Promise(
+        "Automatic replacement replaces one dead member at a time. After a failure, it stays off until an update"
+        " succeeds.",
+        ("nobody comes when ",),
+    ),
+    Promise(
+        "Members with an old image are replaced automatically. An image that has failed is not tried again.",
+        ("images are old, ",),
+    ),
+    Promise(
+        "No write is lost if, during a resize, the stored state is deleted, clients write large values, or"
+        " authentication is enabled.",
+        ("a resize while ",),
+    ),
+    Promise(
+        "If a restore fails before it has replaced any data, the old cluster serves again.",
+        ("a restore ",),
+    ),
 )
 
 
@@ -96,12 +179,14 @@ def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
     """
     text = [BEGIN_MARKER, ""]
     text += [
-        f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held"
-        f"{_describe_flaky_faults(run)}, {run['not_held']} did not, {run['skipped']} skipped;"
-        f" {run['acked']:,} writes acknowledged, {run['lost']} lost, {run['failed']} failed."
+        f"- With etcd {run['version']}, {len(run['faults'])} tests ran in {run['seconds']:.0f} seconds:"
+        f" {run['held']} passed, {run['not_held']} failed, and {run['skipped']} were skipped."
+        f"{_describe_flaky_faults(run)}\n"
+        f"  etcd acknowledged {run['acked']:,} writes, of which {run['lost']} were lost."
+        f" Another {run['failed']} writes returned an error."
         for run in results
     ]
-    text += ["", f"| promise | {' | '.join('held, etcd ' + run['version'] for run in results)} |"]
+    text += ["", f"| Promise | {' | '.join('Tests passed with etcd ' + run['version'] for run in results)} |"]
     text += ["|---|" + "---|" * len(results)]
     for promise in PROMISES:
         figures = " | ".join(_format_promise_cell(promise, run["faults"]) for run in results)
@@ -134,7 +219,7 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
 
 
 def _describe_flaky_faults(run: dict[str, Any]) -> str:
-    """Return a note that names the fault scenarios that failed in one run and passed in a later run.
+    """Return a line that names the fault scenarios that failed in one run and passed in a later run.
 
     Return an empty string if there are no such scenarios.
     """
@@ -143,7 +228,7 @@ def _describe_flaky_faults(run: dict[str, Any]) -> str:
         for row in run["faults"]
         if row["held"] and row["name"] in run.get("once_failed", ())
     ]
-    return f" ({len(names)} only when repeated: {', '.join(names)})" if names else ""
+    return f"\n  {len(names)} of them passed only when repeated: {', '.join(names)}." if names else ""
 
 
 def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:
@@ -162,7 +247,7 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
         return "skipped"
     held = sum(row["held"] for row in executed)
     writes = {key: sum(row[key] for row in executed) for key in ("lost", "failed")}
-    write_problems = "".join(f", {count} writes {key}" for key, count in writes.items() if count)
+    write_problems = "".join(f"; writes {key}: {count}" for key, count in writes.items() if count)
     return f"{held}/{len(rows_of_promise)}{write_problems}"
 
 

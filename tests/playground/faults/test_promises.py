@@ -27,8 +27,11 @@ def test_table_totals_are_the_sums_of_the_rows() -> None:
     ]
     run = {"version": "3.5.16", "seconds": 9.0, "held": 1, "not_held": 1, "skipped": 0, "faults": rows}
     table = "\n".join(render_results_section([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
-    assert "1/2, 2 writes failed |" in table
-    assert "etcd 3.5.16: 2 faults in 9 s, 1 held, 1 did not, 0 skipped; 3,000 writes acknowledged" in table
+    assert "1/2; writes failed: 2 |" in table
+    assert "With etcd 3.5.16, 2 tests ran in 9 seconds: 1 passed, 1 failed, and 0 were skipped." in table
+    assert (
+        "etcd acknowledged 3,000 writes, of which 0 were lost. Another 2 writes returned an error." in table
+    )
 
 
 def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
@@ -44,7 +47,9 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     )
     second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [rows[0], *rows[5:]]}))
     assert promises.main([str(first), str(second)]) == 0
-    held = f"{len(rows)} held (1 only when repeated: `{rows[0]['name']}`), 0 did not"
-    assert f"etcd 3.5.99: {len(rows)} faults in 18 s, {held}" in page.read_text()
+    assert (
+        f"etcd 3.5.99, {len(rows)} tests ran in 18 seconds: {len(rows)} passed, 0 failed" in page.read_text()
+    )
+    assert f"1 of them passed only when repeated: `{rows[0]['name']}`." in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
