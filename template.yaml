@@ -58,8 +58,8 @@ Parameters:
     Default: 3
     AllowedValues: [1, 2, 3, 4, 5, 6, 7]
     Description: >-
-      The number of members. Change it to resize the cluster. Use an odd number: three members survive the loss of one, five
-      the loss of two.
+      The number of members. Change it to resize the cluster. Use an odd number: three members survive the loss of one, and
+      five survive the loss of two.
   Members:
     Type: String
     Default: blue
@@ -68,50 +68,49 @@ Parameters:
       must be one marker for all members, like green, or seven markers with commas and without spaces, like
       blue,blue,green,blue,blue,blue,blue
     Description: >-
-      The replacement marker of all members. Change it to the other one, blue or green, to replace all members. The new
-      members get the current image and settings of the stack.
+      The replacement marker of all members. To replace all members, switch it from blue to green, or from green to blue.
+      The new members get the current image and settings of the stack.
   Replace1:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 1. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 1. Switch it between blue and green to replace this member.
   Replace2:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 2. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 2. Switch it between blue and green to replace this member.
   Replace3:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 3. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 3. Switch it between blue and green to replace this member.
   Replace4:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 4. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 4. Switch it between blue and green to replace this member.
   Replace5:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 5. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 5. Switch it between blue and green to replace this member.
   Replace6:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 6. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 6. Switch it between blue and green to replace this member.
   Replace7:
     Type: String
     Default: blue
     AllowedValues: [blue, green]
-    Description: The replacement marker of member 7. Change it to the other one, blue or green, to replace this member.
+    Description: The replacement marker of member 7. Switch it between blue and green to replace this member.
   AutomaticReplacement:
     Type: String
     Default: ''
     AllowedPattern: ([1-9][0-9]{0,8}-([1-7](,[1-7]){0,6}|all))?
     ConstraintDescription: must be empty, or a value that the stack has set, like 3-2 or 4-all
-    Description: >-
-      Internal. Do not set it.
+    Description: The stack sets this parameter when it replaces members automatically. Do not set it yourself.
   ClusterName:
     Type: String
     Default: etcd
@@ -135,19 +134,24 @@ Parameters:
     AllowedPattern: ( *sg-[0-9a-f]{8,17} *)?
     ConstraintDescription: must be the ID of a security group, like sg-0123456789abcdef0
     Description: >-
-      The security group of the existing cluster. The stack allows its members to connect to the new ones. Before you
-      deploy, open ports 2379 and 2380 in that group for the addresses of your subnets.
+      The security group of the existing cluster's members. The stack allows them to connect to the new members. Before you
+      deploy, open ports 2379 and 2380 in that group for the addresses of the new members' subnets.
   ManagedBy:
     Type: String
     Default: ''
     AllowedValues: ['', terraform]
-    Description: With terraform, the command etcd-resize warns before each change that the next terraform apply would undo.
+    Description: >-
+      Set this to terraform if Terraform manages the stack. The etcd-resize command then warns before each change that the
+      next terraform apply would undo.
   EtcdUser:
     Type: String
     Default: ''
     AllowedPattern: '\s*[A-Za-z0-9._@-]{0,64}\s*'
     ConstraintDescription: must be up to 64 letters, digits, or any of . _ @ -, like etcd-resize
-    Description: The etcd user of the functions. It needs etcd's role root. Leave this empty if etcd has no users.
+    Description: >-
+      The etcd user with which the stack's Lambda functions log in. It needs etcd's role root. Set it only if authentication
+      is enabled in etcd and Tls is off. With TLS, the functions log in with their certificate as the user etcd-resize, so
+      you can leave this empty.
   EtcdPasswordSecret:
     Type: String
     Default: ''
@@ -161,28 +165,30 @@ Parameters:
   VpcId:
     Type: AWS::EC2::VPC::Id
     Description: >-
-      The VPC of the members and of the function that connects to them. You cannot change this later. If you try it
-      without etcd-resize, the update fails, and clients may be unable to resolve the cluster's names until it has
-      rolled back.
+      The VPC of the members and of the proxy function, which connects to them. You cannot change this later. The
+      etcd-resize command refuses such a change. With other tools, the update fails, and clients may be unable to resolve
+      the cluster's names until it has rolled back.
   SubnetIds:
     Type: List<AWS::EC2::Subnet::Id>
     Description: >-
-      One to seven subnets. They need no internet access. The members are distributed over them in this order. If you change
-      a subnet in the list, the members at this position are replaced.
+      One to seven subnets for the members. They need no internet access. The members take the subnets in turn, so with
+      three subnets, members 1, 4 and 7 are in the first one. If you change a subnet in the list, the members in that subnet
+      are replaced.
   RouteTableIds:
     Type: CommaDelimitedList
     Default: ''
     Description: >-
-      The route tables of these subnets. The stack adds a free S3 gateway endpoint to those that have none. Stacks share
-      this endpoint, and the last one deletes it. Leave this empty if the subnets reach S3 without it.
+      The route tables of the subnets in SubnetIds. The members must be able to reach S3, so the stack adds a free S3
+      gateway endpoint to each table that has none. The stacks in a VPC share this endpoint, and the last one deletes it.
+      Leave this empty if the subnets reach S3 without it.
   PublicAddresses:
     Type: String
     Default: ''
     AllowedValues: ['', 'on', 'off']
     Description: >-
-      With on, the members have public IPv4 addresses, and with off they have none. If this is empty, the members of a new
-      stack have none. If release 0.4 or earlier created the stack, its members keep the addresses that their subnets
-      assign. A change replaces no member.
+      With on, the members have public IPv4 addresses, and with off they have none. A change replaces no member. If this is
+      empty, the members have none, unless release 0.4 or earlier created the stack. In that case, they keep the addresses
+      that their subnets assign.
   ClientCidr:
     Type: String
     Default: ''
@@ -212,30 +218,32 @@ Parameters:
     AllowedPattern: ([A-Za-z0-9][A-Za-z0-9-]{0,62}(\.[A-Za-z0-9][A-Za-z0-9-]{0,62})+\.?|off)?
     ConstraintDescription: must be a DNS name with a dot in it, like etcd.internal, or off
     Description: >-
-      The domain of the cluster. Each member has a name in it, like etcd-1.etcd.internal. If this is empty, the domain is
-      the name of the stack followed by .internal. With off, there are no DNS names.
+      The DNS domain of the cluster. Each member has a name in it, like etcd-1.etcd.internal. If this is empty, the domain
+      is the name of the stack followed by .internal. With off, the stack creates no DNS names.
   HostedZoneId:
     Type: String
     Default: ''
     AllowedPattern: (Z[A-Z0-9]{1,31})?
     ConstraintDescription: must be the ID of a private hosted zone, like Z0123456789ABC
     Description: >-
-      An existing private hosted zone of the VPC for the DNS names. Set Domain to a name in this zone that no other cluster
-      has. Leave this empty to create a new zone.
+      An existing private hosted zone of the VPC, in which the stack creates the DNS names. If you set this, also set Domain
+      to a name in this zone that no other cluster uses. If this is empty, the stack creates a new zone.
   Tls:
     Type: String
     Default: 'on'
     AllowedValues: ['on', 'off']
     Description: >-
-      Whether members, clients and the functions use TLS, and authenticate with certificates. You cannot change this later.
+      Whether members, clients and the stack's Lambda functions use TLS, and authenticate with certificates. You cannot
+      change this later.
   TlsAuthorities:
     Type: String
     Default: '1'
     AllowedPattern: '\s*[1-9][0-9]{0,3}(\s*,\s*[1-9][0-9]{0,3})?\s*'
     ConstraintDescription: must be one number, like 1, or two with a comma between them, like 1,2
     Description: >-
-      The numbers of the certificate authorities that members and clients trust. The first one signs. To change the
-      authority from 1 to 2, deploy 1,2, then 2,1, then 2, and download the client certificate again after each step.
+      The numbers of the certificate authorities that members and clients trust. The first one in the list signs new
+      certificates. To change from authority 1 to authority 2, deploy the value 1,2, then 2,1, and then 2. Renew the
+      certificates of all clients after each step.
   TlsGeneration:
     Type: String
     Default: ''
@@ -246,8 +254,8 @@ Parameters:
     AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?
     ConstraintDescription: must be an object in a bucket without s3://, like my-bucket/etcd/authority.json
     Description: >-
-      The certificate authority of an existing cluster with TLS: an object in a bucket, as bucket/key. It must be JSON with
-      the PEM texts certificate and key. Leave this empty for a new cluster.
+      The S3 object that holds the certificate authority of an existing cluster with TLS, written as bucket/key. The object
+      must be JSON with the two fields certificate and key, both in PEM format. Leave this empty for a new cluster.
   ImageId:
     Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
     Default: /aws/service/debian/release/13/latest/arm64
@@ -267,8 +275,9 @@ Parameters:
       must be your document in base64, as base64 -w0 user-data.yaml prints it, or an object in a bucket, like
       s3://my-bucket/user-data.yaml
     Description: >-
-      Your own UserData for the instances, in base64. The stack adds its own to it. If it has more than 4,096 characters,
-      upload the file to a bucket, and set its address, like s3://my-bucket/user-data.yaml. Applies to new members.
+      Your own UserData for the instances, in base64. The stack combines it with the UserData that installs etcd. If the
+      value would have more than 4,096 characters, upload the file to a bucket, and set its address instead, like
+      s3://my-bucket/user-data.yaml. Applies to new members.
   EtcdVersion:
     Type: String
     Default: ''
@@ -278,7 +287,7 @@ Parameters:
       hexadecimal digits>. Or it is distribution
     Description: >-
       The release of etcd, like 3.6.17. If this is empty, a new cluster gets 3.6.17, and an existing cluster keeps its minor
-      version. With distribution, the members install the package of their image. Applies to new members.
+      version. With the value distribution, the members use the etcd of their Linux distribution. Applies to new members.
   EtcdRelease:
     Type: String
     Default: ''
@@ -309,22 +318,24 @@ Parameters:
     Default: 20
     MinValue: 8
     MaxValue: 16384
-    Description: The size of each encrypted root volume, in GiB. Applies to new members.
+    Description: >-
+      The size of each instance's encrypted root volume, in GiB. It must be at least 4 GiB plus three times
+      QuotaBackendBytes. Applies to new members.
   AutoCompactionMode:
     Type: String
     Default: periodic
     AllowedValues: [periodic, revision]
     Description: >-
-      How etcd limits its history. With periodic, it keeps the history of a period, and with revision a number of revisions.
-      Applies to new members.
+      How etcd limits its history of old revisions. With periodic, it keeps the history of a period of time. With revision,
+      it keeps a number of revisions. Applies to new members.
   AutoCompactionRetention:
     Type: String
     Default: 1h
     AllowedPattern: \s*(0|[1-9][0-9]{0,3}[hm]|[1-9][0-9]{0,8})\s*
     ConstraintDescription: must be a time like 1h or 30m, a number of revisions like 10000, or 0
     Description: >-
-      How much history etcd keeps: a period like 1h or 30m with periodic, or a number like 10000 with revision. With 0, etcd
-      keeps the whole history. Applies to new members.
+      How much history etcd keeps. If AutoCompactionMode is periodic, this is a period like 1h or 30m. If it is revision,
+      this is a number like 10000. With 0, etcd keeps the whole history. Applies to new members.
   QuotaBackendBytes:
     Type: Number
     Default: 2147483648
@@ -354,7 +365,8 @@ Parameters:
     MinValue: 1572864
     MaxValue: 10485760
     Description: >-
-      The maximum size of a request in bytes, and so of a value. Larger values need more memory. Applies to new members.
+      The maximum size of a request in bytes, which also limits the size of a value. Members need more memory for larger
+      values. Applies to new members.
   MachineInstanceProfile:
     Type: String
     Default: ''
@@ -366,13 +378,17 @@ Parameters:
     Default: 5
     MinValue: 0
     MaxValue: 300
-    Description: How many seconds all members must be healthy after a member has joined or left, before another one leaves.
+    Description: >-
+      After a member has joined or left, all members must be healthy for this many seconds before the next member is
+      removed. The pause gives clients the time to reconnect.
   TimeoutSeconds:
     Type: Number
     Default: 600
     MinValue: 5
     MaxValue: 840
-    Description: The timeout in seconds for new instances to get ready. After that, the stack rolls back.
+    Description: >-
+      How many seconds the stack waits for new instances to boot and install etcd. If one is not ready by then, the update
+      rolls back.
   ProtectMachines:
     Type: String
     Default: 'true'
@@ -383,8 +399,9 @@ Parameters:
     Default: 0
     AllowedValues: [0, 5, 10, 15, 20, 30, 45, 60, 120, 240, 480, 1440]
     Description: >-
-      After how many minutes the stack replaces a dead member automatically. Before that, it starts or restarts the
-      instance. This needs a service role, which etcd-resize role creates. With 0, you replace members yourself.
+      After how many minutes the stack replaces a dead member automatically. It first tries to start or restart the member's
+      instance. This needs the service role, which the command etcd-resize role creates. With 0, you replace dead members
+      yourself.
   RefreshDays:
     Type: Number
     Default: 0
@@ -392,16 +409,16 @@ Parameters:
     MaxValue: 365
     ConstraintDescription: must be a number of days from 0 to 365, like 30. With 0, you replace members yourself
     Description: >-
-      The maximum age of a member's image in days. After that, the stack replaces all members, if there is a newer image.
-      A newer patch release of etcd is also a reason, if EtcdVersion is empty. This needs a service role, which etcd-resize
-      role creates. With 0, you replace members yourself.
+      The maximum age of a member's image in days. If an image is older, and a newer one exists, the stack replaces all
+      members at the next RefreshHour. If EtcdVersion is empty, it also replaces them for a newer patch release of etcd.
+      This needs the service role, which the command etcd-resize role creates. With 0, you replace members yourself.
   RefreshHour:
     Type: String
     Default: Tue-03:00
     AllowedPattern: \s*(([Mm]on|[Ff]ri|[Ss]un)(day)?|[Tt]ue(sday)?|[Ww]ed(nesday)?|[Tt]hu(rsday)?|[Ss]at(urday)?)[ -]([01]?[0-9]|2[0-3])(:00)?\s*
     ConstraintDescription: must be a day of the week and a full hour in UTC, like Tue-03:00 or like Sunday-22
     Description: >-
-      When the replacements of RefreshDays start: an hour of the week in UTC, like Tue-03:00 or Sunday-22.
+      The hour of the week in which the automatic replacements of RefreshDays start, in UTC, like Tue-03:00 or Sunday-22.
   RestoreFrom:
     Type: String
     Default: ''
@@ -410,14 +427,16 @@ Parameters:
       must be a snapshot in a bucket, and not a URL with https, like s3://my-bucket/etcd/snapshots/monday.db, or off
     Description: >-
       The snapshot from which a new cluster starts, like s3://bucket/key. It can be from an earlier stack. This applies only
-      when the stack is created. With off, the cluster starts empty although the last restore into this stack failed.
+      when the stack is created. If an earlier stack of the same name has failed to restore its snapshot, an empty value is
+      refused. Set off if you then want an empty cluster.
   RestoreLeases:
     Type: String
     Default: auto
     AllowedValues: [auto, keep, revoke]
     Description: >-
-      What happens to the leases in the snapshot of RestoreFrom. With auto, those of at most five minutes are revoked with
-      their keys, so that no client finds a lock of the past. Longer ones stay, except Patroni's.
+      What happens to the leases in the snapshot of RestoreFrom. With auto, Patroni's leases and all leases of at most five
+      minutes are revoked with their keys, so that no client finds an outdated lock. With revoke, all leases are revoked.
+      With keep, all leases stay, which is not safe with Patroni.
   SnapshotRate:
     Type: String
     Default: rate(1 hour)
@@ -435,47 +454,53 @@ Parameters:
     MinValue: 1
     MaxValue: 3650
     Description: >-
-      After how many days a snapshot is deleted. The last snapshot, which the stack takes when you delete it, is kept.
+      After how many days a snapshot is deleted. The snapshot that the stack takes when you delete the stack is kept
+      forever.
   SnapshotCheck:
     Type: String
     Default: 'on'
     AllowedValues: ['on', 'off']
-    Description: Whether a function restores the newest snapshot every day to check it.
+    Description: >-
+      Whether the snapshot check function restores the newest snapshot every day, to check that it is usable. This does not
+      change the cluster.
   SnapshotCheckMemory:
     Type: String
     Default: ''
     AllowedPattern: (51[2-9]|5[2-9][0-9]|[6-9][0-9]{2}|[1-9][0-9]{3}|10[01][0-9]{2}|102[0-3][0-9]|10240)?
     ConstraintDescription: must be a number of megabytes from 512 to 10240 without a unit, like 1024, or empty
     Description: >-
-      The memory of that function in MB, from 512 to 10240. If a snapshot needs more, the check names a value. If this is
-      empty, a new stack gets 512, because many new AWS accounts allow no more. If release 0.6 or earlier created the stack,
-      it keeps 3008.
+      The memory of the snapshot check function in MB, from 512 to 10240. If a snapshot needs more, the failed check names a
+      value to set. If this is empty, the function gets 512, because many new AWS accounts allow no more. If release 0.6 or
+      earlier created the stack, it keeps 3008.
   SnapshotCopyBucket:
     Type: String
     Default: ''
     AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62})?
     ConstraintDescription: must be the name of a bucket without s3://, like my-copies
     Description: >-
-      A bucket with Object Lock in another region or account. The stack copies each snapshot there, and all that a new
-      cluster needs for the same clients. Leave this empty for no copies.
+      A bucket with Object Lock in another region or account. The stack copies each snapshot there, together with its
+      parameters and its certificate authority, so that you can create the cluster again for the same clients. If this is
+      empty, the stack makes no copies.
   Architecture:
     Type: String
     Default: arm64
     AllowedValues: [arm64, x86_64]
-    Description: The CPU architecture of the functions. ImageId determines that of the members.
+    Description: >-
+      The CPU architecture of the stack's Lambda functions. The architecture of the members is determined by ImageId.
   LogRetentionDays:
     Type: Number
     Default: 90
     AllowedValues: [1, 3, 5, 7, 14, 30, 60, 90, 120, 150, 180, 365, 400, 545, 731, 1827, 3653]
-    Description: How many days the logs of the functions are kept.
+    Description: How many days the logs of the stack's Lambda functions are kept.
   PermissionsBoundary:
     Type: String
     Default: ''
     AllowedPattern: (arn:[a-z0-9-]+:iam::([0-9]{12}|aws):policy/[!-~]+)?
     ConstraintDescription: must be the ARN of a managed policy, like arn:aws:iam::123456789012:policy/boundary
     Description: >-
-      The ARN of a managed policy that limits the roles of the functions. Leave this empty if your account does not require
-      one.
+      The ARN of a managed policy that limits the IAM roles of the stack's Lambda functions. The service role requires one,
+      which the etcd-resize command sets for you. Without the service role, leave this empty unless your account requires a
+      boundary.
 
   AlarmTopicArn:
     Type: String
@@ -491,15 +516,15 @@ Parameters:
     MinValue: 0
     MaxValue: 8760
     Description: >-
-      The maximum age of the newest snapshot in hours, before an alarm fires. With 0, this is twice the interval of
-      SnapshotRate. Set it if SnapshotRate is a cron schedule.
+      An alarm fires if the newest snapshot is older than this number of hours. With 0, the limit is twice the interval of
+      SnapshotRate. Set a number if SnapshotRate is a cron schedule.
   CloudWatchMetrics:
     Type: String
     Default: alarms
     AllowedValues: [alarms, all]
     Description: >-
-      Which metrics CloudWatch receives. With alarms, only those that the alarms need. With all, also those of each member,
-      and a dashboard, which costs more.
+      Which metrics CloudWatch receives. With alarms, it receives only those that the alarms need. With all, it also
+      receives the metrics of each member, and the stack creates a dashboard. This costs more.
 
 Mappings:
   PassOn: # The code of the functions that keep the names of release 0.2, and forward each request.

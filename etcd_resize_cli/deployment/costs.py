@@ -129,7 +129,7 @@ def estimate_member_and_snapshot_costs(parameters: Mapping[str, str]) -> Iterato
     yield f"{count:.0f} scheduled snapshots of 1 GB", count * S3_GB_PRICE
     snapshots_per_month = snapshots_per_day * HOURS_PER_MONTH / 24
     yield (
-        "their upload to S3, mostly between zones",
+        "upload of the snapshots to S3, mostly between zones",
         snapshots_per_month
         * (CROSS_ZONE_PROBABILITY * CROSS_ZONE_GB_PRICE + UPLOAD_REQUESTS_PER_GB * S3_PUT_PRICE),
     )
@@ -165,26 +165,29 @@ def estimate_monitoring_costs(
             "dashboard", DASHBOARD_PRICE, resource_types.count("AWS::CloudWatch::Dashboard")
         )
     yield _estimate_function_cost(
-        "health report each minute",
+        "the health function, once a minute",
         watch_resources["ClusterHealth"],
         MINUTES_PER_MONTH,
         REPORT_BILLED_SECONDS,
     )
     yield _estimate_function_cost(
-        "function in the VPC for this report",
+        "the proxy function, which the health function calls",
         main_resources["Inside"],
         MINUTES_PER_MONTH,
         REPORT_BILLED_SECONDS,
     )
     check = CHECK_GIGABYTE_SECONDS
-    yield f"daily check of a snapshot: {check:g} GB-seconds", 30 * check * LAMBDA_GB_SECOND_PRICE
+    yield (
+        f"the snapshot check function, once a day: {check:g} GB-seconds",
+        30 * check * LAMBDA_GB_SECOND_PRICE,
+    )
     requests = (
         GETS_PER_REPORT * S3_GET_PRICE
         + LISTS_PER_REPORT * S3_LIST_PRICE
         + DECRYPTS_PER_REPORT * KMS_DECRYPT_PRICE
     )
     yield (
-        "requests and logs of the report",
+        "requests to S3 and KMS, and logs, of the health function",
         MINUTES_PER_MONTH
         * (requests + (LOG_BYTES_PER_REPORT + LOG_BYTES_PER_MEMBER * size) * LOG_BYTE_PRICE),
     )
@@ -233,6 +236,6 @@ def _estimate_function_cost(text: str, function: Template, invocations: int, sec
     """Build the cost item for a Lambda function that runs ``invocations`` times a month for ``seconds`` each."""
     gigabytes = function["Properties"]["MemorySize"] / 1024
     return (
-        f"{text}: {seconds:g} s of {gigabytes:.2g} GB",
+        f"{text}: {seconds:g} s with {gigabytes:.2g} GB of memory",
         invocations * seconds * gigabytes * LAMBDA_GB_SECOND_PRICE,
     )

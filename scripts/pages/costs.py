@@ -19,22 +19,34 @@ CLUSTER_SIZES = (3, 7)
 PAGE_HEADER = """\
 # Costs
 
-`make costs` calculates these monthly list prices of us-east-1 from the templates.
+This page estimates what a cluster with the default parameters costs per month. It uses AWS's list prices for
+us-east-1 without the free tier, and assumes a database of 1 GB. `make costs` calculates the figures from the templates.
+
+To see what a change to your own cluster would cost, [preview it with `--dry-run`](resizing.md#preview-a-change).
 """
 EXCLUDED_COSTS_SECTION = f"""
-Not included:
+The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
+{costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
+an expired snapshot as an older object version. The cost of storing and uploading them grows with the size of the
+database, and with their frequency. [Design](design.md) describes the Lambda functions.
 
-- Each member costs ${costs.PUBLIC_IPV4_PRICE:.2f} more if it has a public IPv4 address.
+## What is not included
+
+- Each member costs ${costs.PUBLIC_IPV4_PRICE:.2f} more a month if it has a public IPv4 address.
 - AWS rotates the KMS key each year. Each of the first two rotations adds ${costs.KMS_ROTATION_PRICE:.2f} a month.
-- Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte: \
-writes, and reads from another zone.
+- Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte. \
+This applies to each write, which etcd
+  replicates to the other zones, and to each read by a client in another zone.
 """
 ALL_METRICS_SECTION = """
 ## CloudWatchMetrics=all
 
-By default, CloudWatch receives a metric only while it can make an alarm fire, and charges for it only in those
-hours. An alarm such as `DiskAlarm` therefore costs little more than its own price. With `all`, the metrics and a
-dashboard cost ${:.2f} for {} members, and ${:.2f} for {}.
+CloudWatch charges for a custom metric only in the hours in which it receives values. By default, the stack sends
+most metrics only while their value can make an alarm fire. The metric behind an alarm such as `DiskAlarm` therefore
+costs nothing while the cluster is healthy.
+
+With `CloudWatchMetrics=all`, the stack sends all metrics all the time, including those of each member, and creates a
+dashboard. The metrics and the dashboard then cost ${:.2f} a month for {} members, and ${:.2f} for {} members.
 """
 
 
@@ -71,9 +83,9 @@ def render_page() -> str:
 
 
 def _render_table(columns: Sequence[Sequence[costs.CostItem]]) -> str:
-    totals = [("**sum**", sum(dollars for _, dollars in column)) for column in columns]
+    totals = [("**total**", sum(dollars for _, dollars in column)) for column in columns]
     lines = [
-        ["", *(f"{size} members" for size in CLUSTER_SIZES)],
+        ["Item", *(f"{size} members" for size in CLUSTER_SIZES)],
         ["---"] * (len(CLUSTER_SIZES) + 1),
         *(
             [row[0][0], *(f"${dollars:.2f}" for _, dollars in row)]

@@ -32,9 +32,10 @@ SPDX_NAMES = {
 PAGE_HEADER = """\
 # Licences
 
-The functions' layers have these packages, with the text of each licence in `*.dist-info`. `make licences` writes this.
+This page lists the third-party Python packages that the stack deploys in the layers of its Lambda functions. The
+text of each licence is in the package's folder `*.dist-info` in the layer. `make licences` generates this page.
 
-| package | version | licence |
+| Package | Version | Licence |
 |---|---|---|
 """
 

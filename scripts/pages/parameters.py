@@ -38,13 +38,21 @@ DOCUMENTATION_LINKS = {
 PAGE_HEADER = """\
 # Parameters
 
-`etcd-resize deploy ClusterSize=3` sets a parameter, and `'EtcdUser=""'` empties one. If a parameter applies to new
-members, the output `Outdated` lists those that keep the old value until you [replace them](replacing.md).
+This page lists the parameters of the stack. `make parameters` generates it from `template.yaml`.
 
-`sam deploy --parameter-overrides ClusterSize=3` also works, as does `file://parameters.yaml`. But `sam` ignores
-misspelled names, and drops what follows a space.
+To set a parameter, pass it to `deploy`, as in `etcd-resize deploy ClusterSize=3`. All other parameters keep their
+values. To make a parameter empty, write it like `'EtcdUser=""'`.
 
-For amd64, set `ImageId=/aws/service/debian/release/13/latest/amd64 InstanceType=t3.small`.
+You can also use `sam deploy --parameter-overrides ClusterSize=3`, or give `sam` a file like `file://parameters.yaml`.
+Take care with `sam`: it ignores a misspelled name, and it cuts a value off at the first space.
+
+If a description says "Applies to new members", a deployment does not change the members that are already running.
+They keep the old value until you [replace them](replacing.md), and the stack's output `Outdated` lists them.
+
+The default image and instance type are for arm64. For amd64, set both
+`ImageId=/aws/service/debian/release/13/latest/amd64` and `InstanceType=t3.small`.
+
+Some descriptions mention the stack's Lambda functions, which [Design](design.md) describes.
 """
 
 
@@ -57,7 +65,7 @@ def render_page(template: Mapping[str, Any]) -> str:
             for name in group["Parameters"]
         }
         title = group["Label"]["default"]
-        parts.append(f"\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
+        parts.append(f"\n## {title}\n\n| Parameter | Default | Description |\n|---|---|---|\n")
         parts += [f"| {names} | {row} |\n" for row, names in _merge_numbered_rows(rows).items()]
     return "".join(parts)
 
@@ -78,7 +86,7 @@ def _describe_constraints(parameter: Mapping[str, Any], description: str) -> str
     if not all(re.search(rf"\b{re.escape(value)}\b", description) for value in allowed):
         return f"Values: {', '.join(f'`{value}`' for value in allowed)}."
     if "MinValue" in parameter:
-        return f"From {parameter['MinValue']} to {parameter['MaxValue']}."
+        return f"Values: {parameter['MinValue']} to {parameter['MaxValue']}."
     return ""
 
 
