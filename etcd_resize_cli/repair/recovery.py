@@ -35,6 +35,7 @@ from etcd_resize.planning.recovery_sources import (
     find_members_with_unknown_data,
     get_last_effective_recovery,
     indicates_damaged_data,
+    may_indicate_damaged_data,
 )
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
@@ -286,10 +287,11 @@ class Recovery:
         try:
             self._operations.update_stack(lost_members)
         except CommandError as error:
-            if lost_members != "all" or not indicates_damaged_data(str(error)):
+            if lost_members != "all" or not may_indicate_damaged_data(str(error)):
                 raise
+            verdict = "is damaged" if indicates_damaged_data(str(error)) else "may be damaged"
             raise CommandError(
-                f"{error}\nThe snapshot is damaged. Choose an older one with etcd-resize snapshot --list, and run"
+                f"{error}\nThe snapshot {verdict}. Choose an older one with etcd-resize snapshot --list, and run"
                 " etcd-resize restore with it."
             ) from error
         self._print_remaining_client_steps()

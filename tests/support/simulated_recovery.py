@@ -43,8 +43,10 @@ from tests.support.fake_cloudformation import get_entry_instance, get_entry_name
 from tests.support.fake_stack import FakeMachine, FakeStack
 from tests.support.recovery_stacks import take_fake_snapshot
 
-DAMAGED_DATA_OUTPUT = "cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d"
-"""The last line of the stack trace that etcdutl prints for a database with a zeroed page."""
+DAMAGED_DATA_OUTPUT = "cannot restore data: panic: freepages: failed to get all reachable pages"
+"""What the agent reports if etcdutl finds a zeroed page in the database."""
+MEMORY_FAULT_OUTPUT = "cannot restore data: fatal error: fault"
+"""What the agent reports if etcdutl cannot read a page, either because of damage or because of an I/O error."""
 FAILED_ZONE = "us-east-1b"
 DELETED_ALARM = StackResource("watch", "QuorumAlarm", "AWS::CloudWatch::Alarm", "etcd-Watch-QuorumAlarm")
 
@@ -106,6 +108,7 @@ class SimulatedStack(FakeStack):
     former_clusters: dict[int, set[str]] = field(default_factory=dict)
     """The addresses of the voters of each cluster that a recovery has replaced, by cluster ID."""
     deleted_resources: list[StackResource] = field(default_factory=list)
+    damaged_data_output: str = DAMAGED_DATA_OUTPUT
     before_side_effect: Callable[[], None] = lambda: None
     """A hook that runs before each command to an instance, and before each write of the stored state."""
 
@@ -250,7 +253,7 @@ class SimulatedStack(FakeStack):
                         UNKNOWN, last_message="mktemp: No space left on device"
                     )
                 elif host.failed_restore:
-                    statuses[identity] = replace(statuses[identity], last_message=DAMAGED_DATA_OUTPUT)
+                    statuses[identity] = replace(statuses[identity], last_message=self.damaged_data_output)
         return statuses
 
     def send_command(self, identity: Identity, text: str) -> None:

@@ -22,11 +22,14 @@ from etcd_resize.planning.recovery import SurvivingMembers
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""
 _DAMAGE_PATTERN = re.compile(
-    r"panic|goroutine \d+|\.go:\d+|bbolt|invalid database|checksum error|corrupt|unexpected fault address"
-    r"|file size too small",
-    re.IGNORECASE,
+    r"panic:|invalid database|checksum error|corrupt|file size too small", re.IGNORECASE
 )
-"""Matches what etcd and etcdutl print for a damaged database. Older agents send only a line of the stack trace."""
+"""Matches what etcd and etcdutl print for a damaged database."""
+_MEMORY_FAULT_PATTERN = re.compile(r"unexpected fault address|fatal error: fault|SIGBUS")
+"""Matches what Go prints if a page of a memory-mapped file cannot be read. The file may be damaged, but an I/O error
+of the volume looks the same."""
+_STACK_TRACE_PATTERN = re.compile(r"goroutine \d+|\.go:\d+|bbolt")
+"""Matches a line of a stack trace, which is all that older agents send. It does not show why the program has crashed."""
 _HOST_PROBLEM_PATTERN = re.compile(
     r"no space left|quota exceeded|read-only file system|input/output error|permission denied|out of memory"
     r"|cannot allocate memory|address already in use|disk is full",
@@ -37,7 +40,14 @@ _HOST_PROBLEM_PATTERN = re.compile(
 
 def indicates_damaged_data(output: str) -> bool:
     """Return whether the last output of etcd or etcdutl shows that the database itself is damaged."""
-    return bool(_DAMAGE_PATTERN.search(output)) and not indicates_host_problem(output)
+    has_other_explanation = _MEMORY_FAULT_PATTERN.search(output) or indicates_host_problem(output)
+    return bool(_DAMAGE_PATTERN.search(output)) and not has_other_explanation
+
+
+def may_indicate_damaged_data(output: str) -> bool:
+    """Return whether etcd or etcdutl has crashed in a way that damaged data can explain, even if it is no proof."""
+    patterns = _DAMAGE_PATTERN, _MEMORY_FAULT_PATTERN, _STACK_TRACE_PATTERN
+    return any(pattern.search(output) for pattern in patterns) and not indicates_host_problem(output)
 
 
 def indicates_host_problem(output: str) -> bool:

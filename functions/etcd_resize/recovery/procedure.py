@@ -47,7 +47,11 @@ from etcd_resize.planning import recovery_phases as phases
 from etcd_resize.planning.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
-from etcd_resize.planning.recovery_sources import indicates_damaged_data, indicates_host_problem
+from etcd_resize.planning.recovery_sources import (
+    indicates_damaged_data,
+    indicates_host_problem,
+    may_indicate_damaged_data,
+)
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_no_foreign_members
 from etcd_resize.recovery.preparation import DataPreparation
@@ -359,6 +363,12 @@ class _RecoveryProcedure:
             raise Refused(reason.problem.text, remedy) from reason
         if source and (source.member or is_damaged):
             self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
+        elif source and not candidates and may_indicate_damaged_data(output):
+            remedy = (
+                f"either {source.label} is damaged, or the volume of {member.name} has failed. To go back further,"
+                " choose a snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it"
+            )
+            raise Refused(reason.problem.text, remedy) from reason
         if (source and is_damaged) or not candidates:
             raise reason
         logger.warning("%s, so another member bootstraps the cluster", reason)

@@ -27,7 +27,13 @@ from tests.support import events
 from tests.support.fake_cloudformation import get_entry_instance
 from tests.support.fake_etcd import FakeGateway
 from tests.support.recovery_stacks import request_recovery
-from tests.support.simulated_recovery import Host, SimulatedOperations, SimulatedStack, build_member_stack
+from tests.support.simulated_recovery import (
+    MEMORY_FAULT_OUTPUT,
+    Host,
+    SimulatedOperations,
+    SimulatedStack,
+    build_member_stack,
+)
 from tests.unit.maintenance.test_client_certificates import find_rejecting_members, invoke_action
 
 
@@ -161,6 +167,33 @@ def test_snapshot_is_offered_after_a_damaged_database(*, accepts_loss: bool) -> 
     assert "the newest data:\n  the member etcd-1" in prompts[0]
     assert f"the newest data:\n  the snapshot {world.bucket.snapshots[0]}" in prompts[1]
     assert "Writes that only etcd-1 had are lost.\nWrites after " in prompts[1]
+
+
+@pytest.mark.parametrize(
+    "output", [MEMORY_FAULT_OUTPUT, "cannot restore data: unexpected fault address 0x7f00"]
+)
+def test_memory_fault_is_no_reason_to_discard_a_member(output: str) -> None:
+    world = create_stack(1)
+    host = get_host(world, 1)
+    host.database, world.damaged_data_output = replace(host.database, is_damaged=True), output
+    with pytest.raises(CommandError, match=r"may still be on members.*--give-up etcd-1$"):
+        repair(world)
+    assert len(host.database.writes) == 2
+    repair(world, ("etcd-1",))
+    assert count_writes(world) == 1
+
+
+def test_memory_fault_is_no_reason_to_skip_a_snapshot() -> None:
+    world = create_stack(3)
+    get_host(world, 3).has_crashed, world.damaged_data_output = True, MEMORY_FAULT_OUTPUT
+    world.write()
+    world.take_snapshot(is_damaged=True)
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+    with pytest.raises(
+        CommandError, match=r"is damaged, or the volume of etcd-3 has failed.*snapshot --list"
+    ):
+        repair(world)
 
 
 def test_restore_that_fails_for_lack_of_space_is_no_reason_to_use_a_snapshot() -> None:
@@ -358,7 +391,12 @@ def test_one_unwritable_disk_does_not_block_a_recovery(
 @pytest.mark.parametrize("is_stopped", [False, True])
 @pytest.mark.parametrize(
     ("error", "is_damaged"),
-    [("", False), ("panic: read db: input/output error", False), ("panic: invalid database", True)],
+    [
+        ("", False),
+        ("panic: read db: input/output error", False),
+        ("unexpected fault address 0x7f3a2c001000", False),
+        ("panic: invalid database", True),
+    ],
 )
 def test_unreadable_database_is_given_up_without_the_flag_only_if_etcd_reports_damage(
     monkeypatch: pytest.MonkeyPatch, error: str, *, is_damaged: bool, is_stopped: bool

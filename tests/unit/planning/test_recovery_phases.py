@@ -170,7 +170,9 @@ def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_wr
     ("output", "is_damaged"),
     [
         ("panic: freepages: failed to get all reachable pages", True),
-        ("cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d", True),
+        ("cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d", False),
+        ("unexpected fault address 0x7f3a2c001000", False),
+        ("fatal error: fault [signal SIGBUS: bus error] runtime/panic.go:1023", False),
         ("panic: write /var/lib/etcd/default/draft/db: no space left on device", False),
         ("cannot restore a.db: curl: (28) Connection timed out", False),
         ("cannot restore data: Error: file size too small 100", True),
