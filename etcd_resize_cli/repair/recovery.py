@@ -29,7 +29,7 @@ from etcd_resize.planning.fencing import (
     compute_min_voter_count,
     list_instances_to_fence,
 )
-from etcd_resize.planning.recovery import SurvivingMembers, mark_unknown_if_unwritable
+from etcd_resize.planning.recovery import SurvivingMembers, is_unable_to_start, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
     find_members_with_unknown_data,
@@ -372,11 +372,35 @@ class Recovery:
             if findings.list_affected_members(health, "revocation"):
                 operations.resend_revocation_list()
         voters = len(health["members"]) or health["wanted"] - len(left_behind)
-        return len(instances) >= compute_quorum_size(voters) and operations.wait_until(
-            lambda: bool(operations.fetch_health_report().get("has_quorum")),
-            QUORUM_TIMEOUT_SECONDS if silent else ELECTION_TIMEOUT_SECONDS,
-            "waiting for a quorum",
+        quorum_size = compute_quorum_size(voters)
+        return len(instances) >= quorum_size and self._wait_for_quorum(
+            instances, quorum_size, QUORUM_TIMEOUT_SECONDS if silent else ELECTION_TIMEOUT_SECONDS
         )
+
+    def _wait_for_quorum(
+        self, instances: Collection[MemberInstance], quorum_size: int, timeout_seconds: float
+    ) -> bool:
+        """Wait until the members on these instances have a quorum, and return whether they do.
+
+        The wait ends early if the agents report that too many of the members cannot start.
+        """
+        operations, has_quorum = self._operations, False
+
+        def is_outcome_known() -> bool:
+            nonlocal has_quorum
+            if has_quorum := bool(operations.fetch_health_report().get("has_quorum")):
+                return True
+            statuses = operations.instances.read_statuses(instances)
+            failing = sorted(
+                instance.member for instance, status in statuses.items() if is_unable_to_start(status)
+            )
+            if len(instances) - len(failing) >= quorum_size:
+                return False
+            self._console.print(f"etcd cannot start on {', '.join(failing)}, so the quorum does not return.")
+            return True
+
+        operations.wait_until(is_outcome_known, timeout_seconds, "waiting for a quorum")
+        return has_quorum
 
     def _restart_instances(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
         """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""

@@ -20,7 +20,7 @@ from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import progress
-from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.recovery import QUORUM_TIMEOUT_SECONDS, Recovery
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support import events
@@ -409,3 +409,28 @@ def test_unreadable_database_is_given_up_without_the_flag_only_if_etcd_reports_d
     refusal = request_recovery(world, check=True).get("Refused", "")
     assert refusal.endswith("--give-up etcd-1") != is_damaged
     assert "Outlook" in request_recovery(world, check=True, give_up=["etcd-1"])
+
+
+@pytest.mark.parametrize(
+    ("evidence", "waits"),
+    [
+        ({"fatal_error": "walpb: crc mismatch", "restarts": 5}, False),
+        ({"data_lost": True}, False),
+        ({"fatal_error": "an error from before the boot", "restarts": 0}, True),
+        ({"fatal_error": "", "restarts": 5}, True),
+        ({}, True),
+    ],
+)
+def test_repair_does_not_wait_for_members_that_cannot_start(
+    monkeypatch: pytest.MonkeyPatch, evidence: dict[str, Any], *, waits: bool
+) -> None:
+    world = create_stack(1)
+    host = get_host(world, 1)
+    host.database = replace(host.database, is_damaged=True)
+    world.synchronize()
+    report_on_all_instances(monkeypatch, world, **evidence)
+    operations, started_at = SimulatedOperations(world, lambda _: False), world.clock.now
+    with pytest.raises(CommandError, match="nothing was changed"):
+        RepairWorkflow(operations).run()
+    assert (world.clock.now - started_at >= QUORUM_TIMEOUT_SECONDS) == waits
+    assert ("etcd cannot start on etcd-1" in operations.output.getvalue()) != waits
