@@ -159,7 +159,8 @@ def build_parser() -> argparse.ArgumentParser:
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
     repair.add_argument(
         "--give-up",
-        action="append",
+        action="extend",
+        type=_parse_member_list,
         default=[],
         metavar="MEMBERS",
         help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
@@ -274,7 +275,7 @@ def _add_recovery_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--abandon",
         action="extend",
-        type=lambda text: text.replace(",", " ").split(),
+        type=_parse_member_list,
         default=[],
         metavar="MEMBERS",
         help="go on although EC2 cannot stop these members or instances, like etcd-2,etcd-3, and risk two clusters",
@@ -438,6 +439,11 @@ def _add_stack_change_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--termination-protection", choices=["on", "off"], help="whether AWS refuses to delete the stack"
     )
+
+
+def _parse_member_list(text: str) -> list[str]:
+    """Split a list of names that are separated by commas or spaces."""
+    return text.replace(",", " ").split()
 
 
 def _parse_tag(text: str) -> tuple[str, str]:

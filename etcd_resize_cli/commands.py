@@ -374,9 +374,11 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stack.status != ROLLBACK_FAILED_STATUS:
         require_updatable(stack)
     operations = StackOperations(account, stack, _create_console(), needs_confirmation=not arguments.yes)
-    give_up = [name for names in arguments.give_up for name in names.split(",") if name]
     outcome = RepairWorkflow(
-        operations, leases=arguments.leases or LEASES_AUTO, give_up=give_up, abandon=arguments.abandon
+        operations,
+        leases=arguments.leases or LEASES_AUTO,
+        give_up=arguments.give_up,
+        abandon=arguments.abandon,
     ).run()
     if outcome.situation is None:
         return 1

@@ -41,7 +41,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import prefix_restore_texts as texts
 from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 
-FULL_RESTORE_OPTIONS = ("leases", "role_arn", "tag", "notification_arn", "termination_protection")
+FULL_RESTORE_OPTIONS = ("leases", "abandon", "role_arn", "tag", "notification_arn", "termination_protection")
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
 

@@ -126,20 +126,20 @@ class RestoreSources:
     def choose_and_prepare_newest_source(
         self,
         members: Iterable[RecoverySource],
+        uris: Iterable[str],
         last_recovery: RecoveryRecord,
         failed_uris: Collection[str] = (),
     ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
         """Choose the data from which a repair restarts the cluster: the newest usable member or snapshot.
 
-        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it. The snapshots
-        in ``failed_uris`` are skipped.
+        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it. ``uris`` lists
+        all snapshots of the cluster, of which those in ``failed_uris`` are skipped.
 
         Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
         The last two are None if a member has the newest data. The list is empty if there is no data at all.
 
         Raises Refused if the only sources are snapshots that cannot be restored.
         """
-        uris = self.services.snapshots.list_snapshot_uris(self.settings.cluster)
         snapshots = [
             self._describe_snapshot_as_source(uri)
             for uri in select_candidate_snapshots(uris, last_recovery)

@@ -71,15 +71,15 @@ class RepairSources:
         # An abandoned member can have the highest revision, because etcd 3.4 does not bump it in a recovery.
         candidates = [source for source in usable if source.member not in abandoned] or usable
         services = self._stack.services
+        uris = services.snapshots.list_snapshot_uris(self._stack.cluster)
         last_recovery = backfill_recovery_record(
-            get_last_effective_recovery(state),
-            services.snapshots.list_snapshot_uris(self._stack.cluster),
-            services.clock.time(),
+            get_last_effective_recovery(state), uris, services.clock.time()
         )
         try:
             sources, snapshot, lease_summary = (
                 self._preparation.restore_sources.choose_and_prepare_newest_source(
                     candidates,
+                    uris,
                     last_recovery,
                     {source.uri for source in failed_sources},
                 )

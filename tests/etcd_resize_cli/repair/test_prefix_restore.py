@@ -86,6 +86,7 @@ def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
         (["--prefix", "/a/", "--prefix", "/b/"], "--prefix can be given only once"),
         (["--prefix", "/etcd-resize/health"], "belong to the stack"),
         (["--prefix", "/a/", "--leases", "auto"], "leave out --leases"),
+        (["--prefix", "/a/", "--abandon", "etcd-1"], "leave out --abandon"),
         (["--prefix", "/a/", "ClusterSize=3"], "leave out ClusterSize=3"),
         (["--prefix", "/a/", "--termination-protection", "on"], "leave out --termination-protection"),
         (["--prefix", "/a/", "--stack", "typo"], "there is no stack typo in eu-west-1"),

@@ -18,6 +18,7 @@ from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
+from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import progress
 from etcd_resize_cli.repair.recovery import QUORUM_TIMEOUT_SECONDS, Recovery
@@ -434,3 +435,10 @@ def test_repair_does_not_wait_for_members_that_cannot_start(
         RepairWorkflow(operations).run()
     assert (world.clock.now - started_at >= QUORUM_TIMEOUT_SECONDS) == waits
     assert ("etcd cannot start on etcd-1" in operations.output.getvalue()) != waits
+
+
+@pytest.mark.parametrize("option", ["give_up", "abandon"])
+def test_list_of_members_may_have_spaces_and_may_be_repeated(option: str) -> None:
+    flag = f"--{option.replace('_', '-')}"
+    arguments = build_parser().parse_args(["repair", flag, "etcd-1, etcd-2", flag, "etcd-3"])
+    assert getattr(arguments, option) == ["etcd-1", "etcd-2", "etcd-3"]

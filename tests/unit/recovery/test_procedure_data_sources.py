@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -424,3 +425,11 @@ def test_scheduled_snapshot_is_not_taken_from_the_old_cluster() -> None:
     world = create_stack_whose_old_cluster_returns_before_the_replacement()
     with pytest.raises(Refused, match="has replaced still answers"):
         run_maintenance_action(world.stack(), {"action": "snapshot"}, 800)
+
+
+def test_preview_of_a_repair_lists_the_snapshots_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    list_snapshot_uris = Mock(wraps=world.bucket.list_snapshot_uris)
+    monkeypatch.setattr(world.bucket, "list_snapshot_uris", list_snapshot_uris)
+    fetch_preview(world)
+    list_snapshot_uris.assert_called_once()
