@@ -456,8 +456,8 @@ Resources:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/snapshots/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/etcd/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/settings.json
-              - Effect: Allow # To store the result of the check.
-                Action: s3:PutObject
+              - Effect: Allow # To store the result of the check, unless a later check has stored its own.
+                Action: [s3:GetObject, s3:PutObject]
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/checked.json
               - Effect: Allow
                 Action: s3:ListBucket

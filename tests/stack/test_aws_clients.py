@@ -73,7 +73,7 @@ def bucket(request: pytest.FixtureRequest, aws: Playground) -> Bucket | FakeBuck
 
 def test_member_record_round_trips(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_member_record(IDENTITY) is None
-    bucket.overwrite_member_record(IDENTITY, MEMBER_RECORD)
+    assert bucket.write_member_record_if_unchanged(IDENTITY, MEMBER_RECORD)
     assert bucket.read_member_record(IDENTITY) == MEMBER_RECORD
 
 
@@ -219,7 +219,7 @@ def test_missing_bucket_raises_a_clear_error(aws: Playground) -> None:
     with pytest.raises(
         Refused, match=r"cannot write etcd/members/etcd-2@10\.0\.0\.2\.json in the bucket nowhere: "
     ):
-        Bucket("nowhere").overwrite_member_record(IDENTITY, MEMBER_RECORD)
+        Bucket("nowhere").write_member_record_if_unchanged(IDENTITY, MEMBER_RECORD)
     with pytest.raises(
         Refused, match=r"cannot store etcd/userdata/etcd-2@10\.0\.0\.2-\w{16} in the bucket nowhere: "
     ):

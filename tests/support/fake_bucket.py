@@ -139,16 +139,18 @@ class FakeBucket:
 
     def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
         self._raise_if_broken()
-        self.checks[prefix] = result
+        if not (prefix in self.checks and self.checks[prefix].has_overtaken(result)):
+            self.checks[prefix] = result
 
     def read_offsite_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
         self._raise_if_broken()
         copied = self.copies.get(prefix, SnapshotCopyRecord())
         return copied if copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
-    def write_offsite_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
-        self._raise_if_broken()
-        self.copies[prefix] = status
+    def record_offsite_copy_attempt(self, prefix: str, bucket: str, started_at: float, problem: str) -> None:
+        self.copies[prefix] = self.read_offsite_copy_status(prefix, bucket).with_attempt(
+            bucket, started_at, problem
+        )
 
     def read_member_outages(self, prefix: str) -> Outages:
         self._raise_if_broken()
@@ -166,9 +168,10 @@ class FakeBucket:
         self._raise_if_broken()
         return self.health_histories.get(prefix, HealthHistory())
 
-    def write_health_history(self, prefix: str, history: HealthHistory) -> None:
+    def write_health_history(self, prefix: str, history: HealthHistory) -> bool:
         self._raise_if_broken()
         self.health_histories[prefix] = history
+        return True
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         self._raise_if_broken()

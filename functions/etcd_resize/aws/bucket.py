@@ -21,7 +21,7 @@ from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
-from etcd_resize.errors import Missing, Overtaken, Refused
+from etcd_resize.errors import RETRY_LATER_REMEDY, MalformedRecord, Missing, Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
@@ -211,8 +211,12 @@ class StateStore(ObjectStore):
         return self._read_record(SnapshotCheckResult, f"{prefix}/checked.json", fail_if_deleted=True)
 
     def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
-        """Store the result of a test restore of a snapshot."""
-        self._put_object(f"{prefix}/checked.json", _dump_json(to_dict(result)))
+        """Store the result of a test restore of a snapshot, unless a later check has overtaken it."""
+        self._update_record(
+            SnapshotCheckResult,
+            f"{prefix}/checked.json",
+            lambda stored: stored if stored and stored.has_overtaken(result) else result,
+        )
 
     def read_offsite_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
         """Return the outcome of the last attempt to copy a snapshot to the offsite bucket named ``bucket``.
@@ -222,9 +226,13 @@ class StateStore(ObjectStore):
         copied = self._read_record(SnapshotCopyRecord, f"{prefix}/copied.json")
         return copied if copied and copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
-    def write_offsite_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
-        """Store the outcome of the last attempt to copy a snapshot to the offsite bucket."""
-        self._put_object(f"{prefix}/copied.json", _dump_json(to_dict(status)))
+    def record_offsite_copy_attempt(self, prefix: str, bucket: str, started_at: float, problem: str) -> None:
+        """Store the outcome of an attempt to copy a snapshot to the offsite bucket. ``problem`` is empty on success."""
+        self._update_record(
+            SnapshotCopyRecord,
+            f"{prefix}/copied.json",
+            lambda stored: (stored or SnapshotCopyRecord()).with_attempt(bucket, started_at, problem),
+        )
 
     def read_member_outages(self, prefix: str) -> Outages:
         """Return the members that were unhealthy at the last health check.
@@ -244,9 +252,12 @@ class StateStore(ObjectStore):
         """Return what the last health checks have recorded. The history is empty if the object does not exist."""
         return self._read_record(HealthHistory, f"{prefix}/history.json") or HealthHistory()
 
-    def write_health_history(self, prefix: str, history: HealthHistory) -> None:
-        """Store the history for the next health check."""
-        self._put_object(f"{prefix}/history.json", _dump_json(to_dict(history)))
+    def write_health_history(self, prefix: str, history: HealthHistory) -> bool:
+        """Store the history for the next health check.
+
+        Returns False, and writes nothing, if another check has changed the history since it was read.
+        """
+        return self._replace_if_unchanged(f"{prefix}/history.json", _dump_json(to_dict(history)))
 
     def read_planned_restarts(self, prefix: str) -> PlannedRestarts:
         """Return when the stack has last restarted each member. The record is empty if the object does not exist."""
@@ -256,7 +267,10 @@ class StateStore(ObjectStore):
         )
 
     def write_planned_restarts(self, prefix: str, restarts: PlannedRestarts) -> None:
-        """Store when the stack has last restarted each member."""
+        """Store when the stack has last restarted each member.
+
+        The write is unconditional, because a lost entry only makes the health check count one more dropout.
+        """
         self._put_object(f"{prefix}/{PLANNED_RESTARTS_OBJECT_NAME}", _dump_json(to_dict(restarts)))
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
@@ -307,10 +321,6 @@ class StateStore(ObjectStore):
             stored["answer"] = [*stored["answer"].items()]
         return from_dict(MemberRecord, stored, get_member_record_key(identity))
 
-    def overwrite_member_record(self, identity: Identity, record: MemberRecord) -> None:
-        """Write the member's record unconditionally."""
-        self._put_object(get_member_record_key(identity), serialize_member_record(record))
-
     def write_member_record_if_unchanged(self, identity: Identity, record: MemberRecord) -> bool:
         """Write the member's record, unless another writer has changed the stored record since it was read.
 
@@ -333,6 +343,20 @@ class StateStore(ObjectStore):
         return record, {
             key.removeprefix(prefix).removesuffix(".json"): self._read_json(key) or {} for key in keys
         }
+
+    def _update_record(self, record_type: type[_T], key: str, update: Callable[[_T | None], _T]) -> None:
+        """Replace a record with the result of ``update``, and start again if another writer has changed it meanwhile.
+
+        ``update`` receives None if the record is missing or damaged. Raises Refused if every attempt conflicts.
+        """
+        for _ in range(CONFLICT_ATTEMPTS):
+            try:
+                stored = self._read_record(record_type, key)
+            except MalformedRecord:
+                stored = None
+            if self._replace_if_unchanged(key, _dump_json(to_dict(update(stored)))):
+                return
+        raise Refused(f"other writers keep changing {key}", RETRY_LATER_REMEDY)
 
     def _read_record(self, record_type: type[_T], key: str, *, fail_if_deleted: bool = False) -> _T | None:
         """Read a JSON object and deserialize it as ``record_type``, or return None if it does not exist."""

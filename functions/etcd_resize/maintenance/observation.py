@@ -155,7 +155,8 @@ def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observa
         history = build_history(restarted=_list_restarted_members(stack, observed.now))
     if store and history != previous:
         try:
-            state_store.write_health_history(stack.prefix, history)
+            if not state_store.write_health_history(stack.prefix, history):
+                logger.info("the stored history of the health checks has changed, so it is kept")
         except Refused as error:
             logger.warning("cannot store the history of the health checks: %s", error)
     return replace(observed, history=history)

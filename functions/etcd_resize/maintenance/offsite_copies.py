@@ -19,7 +19,6 @@ from etcd_resize.model.records import (
     AUTHORITY_EXPORT_FILE,
     PARAMETERS_FILE,
     SNAPSHOTS_PREFIX,
-    SnapshotCopyRecord,
     State,
     parse_stack_name,
 )
@@ -98,11 +97,8 @@ def copy_snapshot(stack: Stack, snapshot: str) -> None:
     key = f"{get_offsite_key_prefix(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"
     try:
         services.open_copy_bucket(bucket_name).copy_object(snapshot, key)
-        status = SnapshotCopyRecord(bucket_name, started_at)
+        problem = ""
     except (Refused, Retryable) as error:
         logger.warning("%s", error)
-        status = replace(
-            services.state_store.read_offsite_copy_status(stack.prefix, bucket_name),
-            problem=error.full_message,
-        )
-    services.state_store.write_offsite_copy_status(stack.prefix, status)
+        problem = error.full_message
+    services.state_store.record_offsite_copy_attempt(stack.prefix, bucket_name, started_at, problem)

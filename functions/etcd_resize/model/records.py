@@ -444,6 +444,10 @@ class SnapshotCheckResult:
     memory_mb: int = 0
     """The memory size of the function during the check; 0 if it is unknown."""
 
+    def has_overtaken(self, other: SnapshotCheckResult) -> bool:
+        """Return whether this check began while the other one was running, so that its snapshot is at least as new."""
+        return other.finished_at - other.seconds < self.finished_at - self.seconds < other.finished_at
+
 
 SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
 """The contents of a stack's folder in the copy bucket: its snapshots, its parameters, and with TLS its CA."""
@@ -460,6 +464,13 @@ class SnapshotCopyRecord:
     """The time at which the copied snapshot was taken, in seconds since the epoch, or 0 if there is no copy."""
     problem: str = ""
     """The reason why the last attempt failed, or empty if it succeeded."""
+
+    def with_attempt(self, bucket: str, started_at: float, problem: str) -> SnapshotCopyRecord:
+        """Return the record after an attempt to make a copy. It stays the same if a later attempt has succeeded."""
+        previous = self if self.bucket == bucket else SnapshotCopyRecord(bucket)
+        if previous.taken_at > started_at:
+            return previous
+        return replace(previous, problem=problem) if problem else SnapshotCopyRecord(bucket, started_at)
 
 
 @json_keys(started_at="since", restart_attempted="revived")

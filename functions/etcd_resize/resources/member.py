@@ -32,7 +32,8 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
         return {"UserData": _read_user_data_overflow_chunk(services, properties)}
     if not isinstance(properties, MemberProperties):
         if previous and (record := services.state_store.read_member_record(previous)):
-            services.state_store.overwrite_member_record(previous, replace(record, state="left"))
+            # If the record has changed meanwhile, it belongs to a new member at the same address, and must stay.
+            services.state_store.write_member_record_if_unchanged(previous, replace(record, state="left"))
         return {}
     record = services.state_store.read_member_record(properties.identity)
     if record and _should_reuse_stored_response(record, request):

@@ -25,6 +25,7 @@ from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import HostedZone, Images, Instances
 from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import (
     LockRecord,
@@ -32,9 +33,12 @@ from etcd_resize.model.records import (
     Outage,
     Outages,
     RefreshRecord,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
     StackDescription,
     State,
 )
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.planning.vpc import build_dns_records
 from tests.support.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
@@ -238,6 +242,55 @@ def test_outages_are_empty_at_first_and_survive_round_trip(bucket: Bucket, s3: S
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"2"'})
     assert not bucket.write_member_outages(STATE_PREFIX, replace(outages, observed_at=2120.0))
+
+
+def expect_get_object(s3: Stubber, record: object, etag: str) -> None:
+    """Stub one GetObject call that returns this record."""
+    s3.add_response("get_object", {"Body": build_body(json.dumps(to_dict(record)).encode()), "ETag": etag})
+
+
+def expect_concurrent_write(s3: Stubber, name: str, record: object) -> dict[str, Any]:
+    """Stub an update during which another writer stores ``record``, and return the body of the second attempt."""
+    s3.add_client_error("get_object", "NoSuchKey")
+    s3.add_client_error("put_object", "PreconditionFailed")
+    expect_get_object(s3, record, '"1"')
+    expect_get_object(s3, record, '"1"')
+    return expect_put_object(s3, f"{STATE_PREFIX}/{name}", IfMatch='"1"')
+
+
+def test_slow_snapshot_check_does_not_hide_the_failure_of_a_later_one(bucket: Bucket, s3: Stubber) -> None:
+    later = SnapshotCheckResult(990.0, "new.db", "it is damaged", seconds=10.0)
+    sent = expect_concurrent_write(s3, "checked.json", later)
+    bucket.write_snapshot_check_result(STATE_PREFIX, SnapshotCheckResult(1000.0, "old.db", seconds=600.0))
+    assert from_dict(SnapshotCheckResult, json.loads(sent["body"])) == later
+
+
+def test_damaged_result_of_a_snapshot_check_is_replaced(bucket: Bucket, s3: Stubber) -> None:
+    s3.add_response("get_object", {"Body": build_body(b"not JSON"), "ETag": '"1"'})
+    sent = expect_put_object(s3, f"{STATE_PREFIX}/checked.json", IfMatch='"1"')
+    bucket.write_snapshot_check_result(STATE_PREFIX, SnapshotCheckResult(1000.0, "new.db"))
+    assert json.loads(sent["body"])["snapshot"] == "new.db"
+
+
+@pytest.mark.parametrize(
+    ("started_at", "problem", "expected_problem"),
+    [(900.0, "", ""), (900.0, "denied", ""), (1100.0, "denied", "denied")],
+)
+def test_concurrent_attempt_does_not_erase_the_newest_offsite_copy(
+    bucket: Bucket, s3: Stubber, started_at: float, problem: str, expected_problem: str
+) -> None:
+    newest = SnapshotCopyRecord("copies", 1000.0)
+    sent = expect_concurrent_write(s3, "copied.json", newest)
+    bucket.record_offsite_copy_attempt(STATE_PREFIX, "copies", started_at, problem)
+    assert from_dict(SnapshotCopyRecord, json.loads(sent["body"])) == replace(
+        newest, problem=expected_problem
+    )
+
+
+def test_health_history_is_written_only_if_unchanged(bucket: Bucket, s3: Stubber) -> None:
+    expect_get_object(s3, HealthHistory(1), '"1"')
+    expect_put_object(s3, f"{STATE_PREFIX}/history.json", IfMatch='"1"')
+    assert bucket.write_health_history(STATE_PREFIX, bucket.read_health_history(STATE_PREFIX))
 
 
 def test_refresh_record_survives_round_trip(bucket: Bucket, s3: Stubber) -> None:

@@ -12,6 +12,7 @@ from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_clients
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.records import MemberRecord
 from tests.support import events
 from tests.support.events import build_event, build_member_properties
 from tests.support.fake_stack import FakeStack
@@ -112,6 +113,21 @@ def test_new_member_gets_current_settings_if_delete_of_predecessor_was_lost() ->
     world.send_member_event(IDENTITY)
     world.send_settings_event(InstanceType="t4g.large")
     assert world.send_member_event(IDENTITY)["InstanceType"] == "t4g.large"
+
+
+def test_late_delete_does_not_overwrite_the_record_of_a_new_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, successor = FakeStack(), MemberRecord("added", "a later request")
+    world.send_member_event(IDENTITY)
+    read_member_record = world.bucket.read_member_record
+
+    def read_before_another_event_writes(identity: Identity) -> MemberRecord | None:
+        record = read_member_record(identity)
+        world.bucket.members[str(identity)] = successor
+        return record
+
+    monkeypatch.setattr(world.bucket, "read_member_record", read_before_another_event_writes)
+    world.send_member_event(IDENTITY, "Delete")
+    assert world.bucket.members[str(IDENTITY)] == successor
 
 
 def test_rollback_to_old_marker_gets_original_response() -> None:
