@@ -29,7 +29,7 @@ _MEMORY_FAULT_PATTERN = re.compile(r"unexpected fault address|fatal error: fault
 """Matches what Go prints if a page of a memory-mapped file cannot be read. The file may be damaged, but an I/O error
 of the volume looks the same."""
 _STACK_TRACE_PATTERN = re.compile(r"goroutine \d+|\.go:\d+|bbolt")
-"""Matches a line of a stack trace, which is all that older agents send. It does not show why the program has crashed."""
+"""Matches a line of a stack trace, which is all that older agents send. It does not show the cause of the crash."""
 _HOST_PROBLEM_PATTERN = re.compile(
     r"no space left|quota exceeded|read-only file system|input/output error|permission denied|out of memory"
     r"|cannot allocate memory|address already in use|disk is full",
