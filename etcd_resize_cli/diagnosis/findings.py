@@ -52,6 +52,7 @@ MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
 
 The value is below ``NEARLY_FULL_FRACTION``, so that the alarm clears.
 """
+REPLACE_COMMAND = "etcd-resize replace"
 INSTANCE_SIZES = ("small", "medium", "large", "xlarge")
 
 
@@ -166,6 +167,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         diagnose_unfenced_instances,
         _diagnose_quorum,
         _diagnose_causes,
+        _diagnose_hidden_voters,
         _diagnose_deleted_resources,
         _diagnose_downgrade,
         _diagnose_corruption,
@@ -208,6 +210,11 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
     if _explain_why_repair_should_wait(situation):
         # No command works until the operator has removed the cause.
         return [replace(problem, command="") for problem in diagnosed]
+    if find_hidden_voters(situation):
+        diagnosed = [
+            replace(problem, command="") if problem.command.startswith(REPLACE_COMMAND) else problem
+            for problem in diagnosed
+        ]
     return [
         _prepend_command(situation.prerequisite_command, problem) if problem.kind == "stack" else problem
         for problem in diagnosed
@@ -330,6 +337,46 @@ def _diagnose_causes(situation: Situation) -> Iterator[Problem]:
         for name, cause in member_causes.parse_causes(situation.report).items()
         if name not in explained and cause.kind not in hidden_kinds
     )
+
+
+def find_hidden_voters(situation: Situation) -> list[str]:
+    """Return the silent voters that may be running, if the quorum proves that some of them are, and needs them.
+
+    The functions count a voter that they cannot reach as down. They refuse to remove any member if too few others
+    would answer, so no replacement can succeed until the functions reach these voters.
+    """
+    voters = [member for member in situation.members if not member["learner"]]
+    responding_count = sum(bool(member["version"]) for member in voters)
+    if not situation.report.get("has_quorum") or responding_count >= compute_quorum_size(len(voters) - 1):
+        return []
+    not_running = {
+        instance.address
+        for instance in situation.instances
+        if instance.state in STOPPED_STATES | TERMINATED_STATES
+    }
+    evidence = situation.report.get("evidence", {})
+    return [
+        format_member_label(member)
+        for member in voters
+        if not member["version"]
+        and get_member_address(member) not in not_running
+        and not any(evidence.get(member["name"], {}).get(key) for key in ("fatal_error", "data_lost"))
+    ]
+
+
+def _diagnose_hidden_voters(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem if the quorum depends on members that run, but that the functions cannot reach."""
+    if names := find_hidden_voters(situation):
+        subject = names[0] if len(names) == 1 else f"at least one of {', '.join(names)}"
+        text = (
+            f"the cluster has a quorum, so {subject} is running, although it does not answer the stack's functions."
+            " No member can be replaced until it does, and restarting it would cost the quorum"
+        )
+        remedy = (
+            "check that the security group, the network ACLs and any firewall on the instance let the functions reach"
+            " the TCP ports 2378 and 2379"
+        )
+        yield Problem("unhealthy", text, remedy)
 
 
 def _diagnose_deleted_resources(situation: Situation) -> Iterator[Problem]:
@@ -543,10 +590,14 @@ def _diagnose_outdated_role(situation: Situation) -> Iterator[Problem]:
 def _diagnose_restartable_members(situation: Situation) -> Iterator[Problem]:
     """Yield a problem for the members that are down, and that a restart of their instances may bring back.
 
-    A restart is the last remedy in the ranking that works without a quorum.
+    A restart is the last remedy in the ranking that works without a quorum. It is not suggested for a member on which
+    the quorum may depend.
     """
     if down := _describe_down_members(situation, lost=False):
-        command = "" if _is_any_in_failed_zone(situation, down) else f"etcd-resize restart {' '.join(down)}"
+        hidden = find_hidden_voters(situation)
+        names = [name for name in down if name not in hidden]
+        is_futile = not names or _is_any_in_failed_zone(situation, down)
+        command = "" if is_futile else f"etcd-resize restart {' '.join(names)}"
         yield Problem("unhealthy", ". ".join(down.values()), "", command)
 
 
@@ -612,7 +663,7 @@ def _diagnose_members_to_replace_or_remove(situation: Situation) -> Iterator[Pro
     ]
     reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
     if reasons:
-        command = " ".join(("etcd-resize replace", *sorted(reasons), *_suggest_more_memory(situation)))
+        command = " ".join((REPLACE_COMMAND, *sorted(reasons), *_suggest_more_memory(situation)))
         is_futile = _is_any_in_failed_zone(situation, reasons)
         yield Problem("stray", ". ".join(reasons.values()), command="" if is_futile else command)
     if unexpected_members := situation.report.get("ghosts"):

@@ -107,6 +107,23 @@ def test_stopped_instance_is_not_called_an_unknown_cause(world: MonitoredStack) 
     assert ("unknown" in printed, command) == (False, RESTART)
 
 
+@pytest.mark.parametrize("seconds_since_restart", [300.0, float("inf")])
+@pytest.mark.parametrize(("state", "expected_command"), [("terminated", ""), ("stopped", RESTART)])
+def test_firewalled_member_that_the_quorum_needs_is_neither_restarted_nor_replaced(
+    world: MonitoredStack, state: str, expected_command: str, seconds_since_restart: float
+) -> None:
+    world.stop_etcd(2, state=UNREACHABLE)
+    world.etcd.hidden.add(world.etcd.members[2].id)
+    _, (dead_address,), (hidden_address,) = (member.hosts for member in world.etcd.members)
+    printed, command = run_status(
+        world,
+        MemberInstance("etcd-2", dead_address, "i-2", state),
+        MemberInstance("etcd-3", hidden_address, "i-3", "running", seconds_since_restart),
+    )
+    assert "so etcd-3 is running, although it does not answer the stack's functions" in printed
+    assert command == expected_command
+
+
 def test_security_group_is_not_blamed_if_no_member_answers(world: MonitoredStack) -> None:
     world.stop_etcd(1, 2, 3, state=UNREACHABLE)
     printed, command = run_status(world)
