@@ -143,7 +143,7 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     restored = new_world(playground, "etcd-2")
     substitutions = {
         "<bucket>/etcd/snapshots/<name>.db": f"{bucket}/{key}",
-        "--stack etcd-2": "--stack etcd-2 ClusterName=etcd-2 ClusterSize=2 …",
+        "--stack etcd-restored": "--stack etcd-2 ClusterName=etcd-2 ClusterSize=2 …",
     }
     DocShell(restored, tmp_path / "desk-2").deploy(RESTORE_COMMANDS, substitutions)
     restored.wait_for_healthy_voters(2)
