@@ -1,4 +1,4 @@
-"""Repair a lost quorum by hand, as docs/lost-quorum.md describes for members of older releases."""
+"""Repair a lost quorum by hand, as docs/upgrading.md describes, and log in as docs/lost-quorum.md describes."""
 
 from __future__ import annotations
 
@@ -22,10 +22,12 @@ from tests.support.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-PAGE = read_command_blocks("docs/lost-quorum.md")
-COPY_DATA_COMMANDS, FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS, _ = PAGE["Members of older releases"]
-WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = PAGE["Log in to an instance"]
-(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/lost-quorum.md", "systemctl disable")
+REPAIR_BLOCKS = read_command_blocks("docs/upgrading.md")["Repair a lost quorum by hand"]
+COPY_DATA_COMMANDS, FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS, _ = REPAIR_BLOCKS
+WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = read_command_blocks("docs/lost-quorum.md")[
+    "Log in to an instance"
+]
+(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/upgrading.md", "systemctl disable")
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Test the commands of docs/lost-quorum.md that turn a copy of a dead member's data into a snapshot."""
+"""Test the commands of docs/upgrading.md that turn a copy of a dead member's data into a snapshot."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environ
 
 pytestmark = pytest.mark.integration
 
-*_, SNAPSHOT_FROM_COPY_COMMANDS = read_command_blocks("docs/lost-quorum.md")["Members of older releases"]
+*_, SNAPSHOT_FROM_COPY_COMMANDS = read_command_blocks("docs/upgrading.md")["Repair a lost quorum by hand"]
 
 
 def test_the_data_of_one_dead_member_is_restored_from_a_copy(
