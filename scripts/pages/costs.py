@@ -28,7 +28,7 @@ EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
 an expired snapshot as an older object version. The cost of storing and uploading them grows with the size of the
-database, and with their frequency. [Design](design.md) describes the Lambda functions.
+database, and with their frequency. [Design](design.md#the-lambda-functions) describes the Lambda functions.
 
 ## What is not included
 

@@ -52,7 +52,7 @@ They keep the old value until you [replace them](replacing.md), and the stack's 
 The default image and instance type are for arm64. For amd64, set both
 `ImageId=/aws/service/debian/release/13/latest/amd64` and `InstanceType=t3.small`.
 
-Some descriptions mention the stack's Lambda functions, which [Design](design.md) describes.
+Some descriptions mention the stack's Lambda functions, which [Design](design.md#the-lambda-functions) describes.
 """
 
 
