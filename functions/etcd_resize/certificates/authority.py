@@ -241,7 +241,8 @@ class CertificateAuthority:
         except InvalidRequest as problem:
             raise Refused(str(problem), "replace this member") from problem
         if signed is None:
-            return certificate_pem
+            # The result becomes part of a signed command, so any text around the verified certificate is dropped.
+            return pki.parse_certificate(certificate_pem).certificate
         while True:
             renewals = self._read_renewed_member_certificates()
             renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}

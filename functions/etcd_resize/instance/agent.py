@@ -105,8 +105,12 @@ def sign_command(text: str, recipient: Identity, challenge: str, sign: Signer) -
     """Sign a command, so that only the instance ``recipient`` accepts it, and only once.
 
     ``challenge`` comes from ``AgentClient.request_challenge``. If it is empty, the agent knows no signatures, and
-    the command is returned unchanged. Raises Retryable if such an agent would cut the command off.
+    the command is returned unchanged. Raises Retryable if such an agent would cut the command off, or if the
+    challenge is not a single line.
     """
+    # The challenge has passed through the proxy function, which must not be able to add lines to what the CA signs.
+    if not challenge.isprintable():
+        raise Retryable(f"cannot configure {recipient.name}: its challenge is malformed")
     if not challenge:
         if len(text) > MAX_LEGACY_COMMAND_BYTES:
             raise Retryable(

@@ -253,3 +253,13 @@ def test_bucket_error_for_keys_is_reported_before_instances_are_created() -> Non
         FakeStack(
             settings={"Tls": "on"}, bucket=FakeBucket(broken="cannot write etcd/pki/authority: AccessDenied")
         )
+
+
+def test_only_the_verified_certificate_is_returned_for_a_signed_command() -> None:
+    world = create_tls_stack()
+    world.create_cluster(1)
+    stack = world.stack()
+    identity = stack.reload().members[0].identity
+    certificate = stack.services.proxy.get_instance_statuses([identity])[identity].certificate
+    assert stack.authority
+    assert stack.authority.renew_member_certificate(identity, f"REST\n{certificate}more\n") == certificate

@@ -124,6 +124,11 @@ def test_concurrent_callers_do_not_invalidate_each_other_s_challenges(member: Me
     assert not list((member.instance.runtime_dir / "challenges").iterdir())
 
 
+def test_challenge_with_a_second_line_is_not_signed() -> None:
+    with pytest.raises(Retryable, match="its challenge is malformed"):
+        agent.sign_command("WAKE\n", IDENTITY, "1-abc\nREST", lambda _: b"signature")
+
+
 @pytest.mark.parametrize("challenge", ["1-abc", "../lock", "-1000-abc"])
 def test_challenge_that_the_agent_has_not_issued_is_refused(member: Member, challenge: str) -> None:
     AgentClient().request_challenge(IDENTITY)
