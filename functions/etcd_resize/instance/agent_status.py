@@ -92,6 +92,7 @@ def _parse_evidence(details: str) -> InstanceStatus:
         disk_read_only={"yes": True, "no": False}.get(read_only or ""),
         root_disk_free_bytes=_find_integer(details, "root-disk-free-bytes"),
         root_disk_total_bytes=_find_integer(details, "root-disk-total-bytes"),
+        root_disk_free_inodes=_find_integer(details, "root-disk-free-inodes"),
         memory_kills=_find_integer(details, "memory-kills"),
         restarts=_find_integer(details, "restarts"),
         unit_state=_find_value(details, "unit-state") or None,

@@ -150,6 +150,7 @@ class InstanceStatus:
     root_disk_free_bytes: int | None = None
     """The free space on the system's file system, which also holds the data unless that has its own volume."""
     root_disk_total_bytes: int | None = None
+    root_disk_free_inodes: int | None = None
     memory_kills: int | None = None
     """How often the kernel has killed etcd for lack of memory in the last hour."""
     restarts: int | None = None

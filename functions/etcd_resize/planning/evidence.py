@@ -79,14 +79,19 @@ class MemberEvidence:
     def describe_low_disk(self) -> str:
         """Return a text such as "10 MiB of 700 MiB free" if a disk is filling up, or else an empty string."""
         status = self.status
-        for free, total, suffix in (
-            (status.disk_free_bytes, status.disk_total_bytes, ""),
-            (status.root_disk_free_bytes, status.root_disk_total_bytes, " on the root volume"),
+        for free, total, inodes, suffix in (
+            (status.disk_free_bytes, status.disk_total_bytes, status.disk_free_inodes, ""),
+            (
+                status.root_disk_free_bytes,
+                status.root_disk_total_bytes,
+                status.root_disk_free_inodes,
+                " on the root volume",
+            ),
         ):
             if free is not None and total and free < min(LOW_DISK_FRACTION * total, LOW_DISK_BYTES):
                 return f"{free // MIB:,} MiB of {total // MIB:,} MiB free{suffix}"
-        if status.disk_free_inodes is not None and status.disk_free_inodes < LOW_INODES:
-            return f"{status.disk_free_inodes} inodes free"
+            if inodes is not None and inodes < LOW_INODES:
+                return f"{inodes} inodes free{suffix}"
         return ""
 
     def describe_open_files(self) -> str:

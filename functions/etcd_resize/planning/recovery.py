@@ -75,7 +75,9 @@ def mark_unknown_if_unwritable(status: InstanceStatus) -> InstanceStatus:
     one: its data is unknown, and the command stops it through EC2.
     """
     is_full = status.root_disk_free_bytes is not None and status.root_disk_free_bytes < MIN_AGENT_FREE_BYTES
-    is_unwritable = is_full or status.disk_free_inodes == 0 or status.disk_read_only
+    is_unwritable = (
+        is_full or 0 in (status.disk_free_inodes, status.root_disk_free_inodes) or status.disk_read_only
+    )
     if status.state != READY or status.stopped or not is_unwritable:
         return status
     return replace(status, state=UNKNOWN, last_message="the disk is full or read-only")

@@ -214,6 +214,7 @@ def test_volume_is_blamed_only_after_slow_fsyncs(world: MonitoredStack) -> None:
             REPLACE,
         ),
         ({"root_disk_free_bytes": MIB, "root_disk_total_bytes": 8 * GIB}, "free on the root volume", REPLACE),
+        ({"root_disk_free_inodes": 5}, "5 inodes free on the root volume", REPLACE),
         ({"disk_read_only": True}, "the disk of etcd-2 is read-only", REPLACE),
         ({"memory_kills": 1}, "etcd-2 runs again, but the kernel has killed etcd once", ""),
     ],

@@ -358,7 +358,12 @@ def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*
 
 
 @pytest.mark.parametrize(
-    "disk", [{"disk_read_only": True}, {"disk_free_bytes": 0, "root_disk_free_bytes": 0}]
+    "disk",
+    [
+        {"disk_read_only": True},
+        {"disk_free_bytes": 0, "root_disk_free_bytes": 0},
+        {"root_disk_free_inodes": 0},
+    ],
 )
 @pytest.mark.parametrize("command", ["repair", "restore"])
 def test_one_unwritable_disk_does_not_block_a_recovery(
