@@ -76,6 +76,8 @@ class MemberInstance:
     """The time of the last launch or start, in seconds since the epoch."""
     state_reason: str = ""
     """EC2's code for the last change of the state, such as ``Server.InsufficientInstanceCapacity``."""
+    state_changed_at: float | None = None
+    """The time at which a stop or a termination was requested, in seconds since the epoch, or None if it is unknown."""
 
     @property
     def label(self) -> str:

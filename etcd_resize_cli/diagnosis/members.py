@@ -41,11 +41,10 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.findings import MemberInstance
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones import power_failures
+from etcd_resize_cli.zones.findings import STOP_TIMEOUT_SECONDS
 
 EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
-STOP_TIMEOUT_SECONDS = 600.0
-"""How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
 ZONE_FAILURE_ADVICE = "Its availability zone may have failed, or may lack capacity: run etcd-resize status"
 VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time after its launch."""
@@ -220,7 +219,19 @@ def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) 
             zone=description.get("Placement", {}).get("AvailabilityZone", ""),
             launched_at=description["LaunchTime"].timestamp(),
             state_reason=description.get("StateReason", {}).get("Code", ""),
+            state_changed_at=parse_state_transition_time(description.get("StateTransitionReason", "")),
         )
+
+
+def parse_state_transition_time(reason: str) -> float | None:
+    """Return the time in a text like ``User initiated (2026-01-31 12:00:00 GMT)``, or None if it has none.
+
+    EC2 reports the time of a stop only in this text, whose format it does not promise.
+    """
+    if match := re.search(r"\((.+) (?:GMT|UTC)\)", reason):
+        with suppress(ValueError):
+            return datetime.fromisoformat(match[1]).replace(tzinfo=UTC).timestamp()
+    return None
 
 
 def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:

@@ -14,6 +14,7 @@ from etcd_resize_cli.diagnosis import findings, members
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
 from etcd_resize_cli.repair.state_repair import Repair
 from etcd_resize_cli.zones import power_failures
+from etcd_resize_cli.zones.findings import STOP_TIMEOUT_SECONDS
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""
@@ -23,7 +24,7 @@ def choose_stop_timeout(instance: MemberInstance, failed_zones: Collection[str])
     """Return how many seconds an instance may take to stop before it counts as one that EC2 cannot stop."""
     failure = power_failures.read(instance.id)
     is_hopeless = instance.zone in failed_zones or (failure and failure.action == "stop")
-    return FAILED_ZONE_STOP_TIMEOUT_SECONDS if is_hopeless else members.STOP_TIMEOUT_SECONDS
+    return FAILED_ZONE_STOP_TIMEOUT_SECONDS if is_hopeless else STOP_TIMEOUT_SECONDS
 
 
 def permit_automatic_stop(account: Account, instances: Collection[MemberInstance]) -> Iterator[str]:

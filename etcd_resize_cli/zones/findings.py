@@ -30,6 +30,8 @@ from etcd_resize_cli.zones.placement import Layout, find_critical_zone, parse_me
 
 EVIDENCE_LIFETIME_SECONDS = 3600.0
 """How long a failed call counts as evidence against a zone. After this time, the call is worth another attempt."""
+STOP_TIMEOUT_SECONDS = 600.0
+"""How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
 MIN_REDUNDANT_SIZE = 3
 """A smaller cluster survives the loss of no member, whatever its zones are."""
 NO_CAPACITY_PATTERN = re.compile(
@@ -139,6 +141,21 @@ def _find_power_failures(observed: ZoneObservations) -> Iterator[ZoneFailure]:
             )
         elif failure and (failure.action == "start") == (instance.state == "stopped"):
             yield ZoneFailure(instance.zone, f"EC2 could not {failure.action} {place} ({failure.code})")
+        elif _is_stop_overdue(instance, observed.now):
+            yield ZoneFailure(
+                instance.zone,
+                f"EC2 has been stopping {place} for more than {STOP_TIMEOUT_SECONDS / 60:.0f} minutes",
+            )
+
+
+def _is_stop_overdue(instance: MemberInstance, now: float) -> bool:
+    """Return whether EC2 itself shows that a stop hangs. This works even if another computer has requested the stop."""
+    requested_at = instance.state_changed_at
+    return (
+        instance.state == "stopping"
+        and requested_at is not None
+        and now - requested_at > STOP_TIMEOUT_SECONDS
+    )
 
 
 def _find_launch_failures(observed: ZoneObservations) -> Iterator[tuple[str, ZoneFailure]]:
@@ -205,12 +222,27 @@ def _suggest_move(
     if not observed.layout:
         return Problem("zone", text, f"{move} with etcd-resize replace {names} --zone ZONE")
     if command := format_move_command(observed.layout, stranded, down, failures):
-        return Problem("zone", text, move + (f", or run {resize_command}" if resize_command else ""), command)
+        remedy = move + (f", or run {resize_command}" if resize_command else "")
+        # During an update, no next command is printed, although this one need not wait for an automatic replacement.
+        if _may_be_replacing_automatically(observed.situation):
+            zone = observed.layout.choose_refuge_zone(stranded, failures)
+            remedy += (
+                ". If the running update is an automatic replacement,"
+                f" etcd-resize replace {names} --zone {zone} cancels it first"
+            )
+        return Problem("zone", text, remedy, command)
     remedy = (
         "choose another instance type" if lacks_capacity else "create one, or wait until the zone works again"
     )
     return Problem(
         "zone", f"{text}. The VPC has no suitable subnet in a working zone", remedy, resize_command
+    )
+
+
+def _may_be_replacing_automatically(situation: Situation) -> bool:
+    """Return whether an update is running in a stack that replaces dead members by itself."""
+    return (
+        situation.status == "UPDATE_IN_PROGRESS" and situation.parameters.get("HealAfterMinutes", "0") != "0"
     )
 
 

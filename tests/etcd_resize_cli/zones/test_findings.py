@@ -18,6 +18,7 @@ from etcd_resize_cli.diagnosis.findings import (
     choose_next_command,
     diagnose_problems,
 )
+from etcd_resize_cli.diagnosis.members import parse_state_transition_time
 from etcd_resize_cli.zones import power_failures
 from etcd_resize_cli.zones.findings import (
     PowerFailure,
@@ -149,6 +150,30 @@ def test_a_stop_that_has_completed_after_all_is_no_evidence() -> None:
     layout, failures = build_layout("a,b,c"), {"i-2": PowerFailure("stop", "timeout", NOW)}
     situation = build_situation(layout, 2, state="stopped")
     assert advise(situation, layout, power_failures=failures)[1] == "etcd-resize restart etcd-2"
+
+
+@pytest.mark.parametrize(
+    ("reason", "command"),
+    [
+        ("User initiated (2023-11-14 22:00:00 GMT)", "etcd-resize replace etcd-2 --zone a"),
+        ("User initiated (2023-11-14 22:10:00 GMT)", "etcd-resize restart etcd-2"),
+        ("User initiated (yesterday GMT)", "etcd-resize restart etcd-2"),
+        ("User initiated", "etcd-resize restart etcd-2"),
+    ],
+)
+def test_a_stop_that_hangs_is_evidence_although_this_computer_has_no_record(
+    reason: str, command: str
+) -> None:
+    layout, requested_at = build_layout("a,b,c"), parse_state_transition_time(reason)
+    situation = build_situation(layout, 2, state="stopping", state_changed_at=requested_at)
+    assert advise(situation, layout)[1] == command
+
+
+@pytest.mark.parametrize("heal_after_minutes", ["0", "10"])
+def test_the_move_is_named_while_an_automatic_replacement_may_be_stuck(heal_after_minutes: str) -> None:
+    layout = build_layout("a,b,c", impaired="b", parameters={"HealAfterMinutes": heal_after_minutes})
+    text, _ = advise(replace(build_situation(layout, 2), status="UPDATE_IN_PROGRESS"), layout)
+    assert ("etcd-resize replace etcd-2 --zone a cancels it first" in text) == (heal_after_minutes != "0")
 
 
 def test_a_member_that_is_down_elsewhere_is_replaced_too_but_does_not_move() -> None:
