@@ -347,7 +347,9 @@ class _TimelineDrawing:
         if any(event.get("status") == "FAILED" for event in self.events):
             yield _draw_cross(x + 8, y - 5)
             yield _draw_text(x + 20, y, "refused")
-        totals = f"in all, {self.totals['acked']:,} writes with retries, {self.totals['failed']} failed"
+        # The README's picture stands alone, so it must say where it was measured. Only that one has no events.
+        scope = "in all," if self.events else "in the playground, not on AWS:"
+        totals = f"{scope} {self.totals['acked']:,} writes with retries, {self.totals['failed']} failed"
         yield _draw_text(SVG_WIDTH - RIGHT_MARGIN, y, totals, 'text-anchor="end"')
 
 

@@ -221,7 +221,7 @@ def test_readme_diagram_shows_only_resizes_and_a_matching_legend(tmp_path: Path)
         "boots",
         "member",
         "leader",
-        "in all, 900 writes with retries, 0 failed",
+        "in the playground, not on AWS: 900 writes with retries, 0 failed",
     } <= texts
     assert not {"0 → 1 members", "events", "learner", "stops", "refused"} & texts
     assert len(find_elements_with_tooltip(picture, "booting")) == 1
