@@ -169,7 +169,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         diagnose_unfenced_instances,
         _diagnose_quorum,
         _diagnose_causes,
-        _diagnose_hidden_voters,
+        diagnose_hidden_voters,
         _diagnose_deleted_resources,
         _diagnose_downgrade,
         _diagnose_corruption,
@@ -213,8 +213,11 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         # No command works until the operator has removed the cause.
         return [replace(problem, command="") for problem in diagnosed]
     if find_hidden_voters(situation):
+        # The functions can neither replace a member, nor send the revocation list to one that they cannot reach.
         diagnosed = [
-            replace(problem, command="") if problem.command.startswith(REPLACE_COMMAND) else problem
+            replace(problem, command="")
+            if problem.command.startswith(REPLACE_COMMAND) or problem.kind == "revocation"
+            else problem
             for problem in diagnosed
         ]
     return [
@@ -366,7 +369,7 @@ def find_hidden_voters(situation: Situation) -> list[str]:
     ]
 
 
-def _diagnose_hidden_voters(situation: Situation) -> Iterator[Problem]:
+def diagnose_hidden_voters(situation: Situation) -> Iterator[Problem]:
     """Yield a problem if the quorum depends on members that run, but that the functions cannot reach."""
     if names := find_hidden_voters(situation):
         subject = names[0] if len(names) == 1 else f"at least one of {', '.join(names)}"

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.recovery_preview import LEASES_AUTO
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
 from etcd_resize_cli.diagnosis import findings, summary
@@ -138,6 +139,8 @@ class RepairWorkflow:
 
         No member may join while another one is unhealthy or lost, unless the same update replaces that one. The user
         cannot replace it first, because the stack accepts no other update while a nested stack is deleted.
+
+        Raise CommandError if no member can be replaced, because the functions cannot reach enough of them.
         """
         cluster = self._operations.stack.cluster_name
         deleted = {
@@ -145,16 +148,17 @@ class RepairWorkflow:
             for resource in inventory.missing
             if resource.is_member_stack
         }
-        report = self._operations.fetch_health_report() if deleted else {}
-        if not report.get("has_quorum"):
+        situation = self._operations.observe_cluster() if deleted else Situation({})
+        if not situation.report.get("has_quorum"):
             return ""
-        situation = Situation(report)
+        if problem := next(findings.diagnose_hidden_voters(situation), None):
+            raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
         unhealthy = {
             member["name"]
             for member in situation.members
             if situation.is_own_member(member) and not member["healthy"]
         }
-        removed = findings.list_affected_members(report, "stray")
+        removed = findings.list_affected_members(situation.report, "stray")
         names = ", ".join(sorted({*unhealthy, *removed} - {"", *deleted}))
         if names:
             self._operations.print_and_confirm(

@@ -19,6 +19,7 @@ from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import progress
 from etcd_resize_cli.repair.recovery import QUORUM_TIMEOUT_SECONDS, Recovery
@@ -278,6 +279,28 @@ def test_member_that_an_interrupted_repair_has_not_replaced_does_not_block_a_del
     operations = SimulatedOperations(world)
     Recovery(operations).recover_quorum(operations.fetch_health_report())
     assert "- replace etcd-1, because" in repair(world)
+
+
+def test_repair_names_the_firewalled_member_that_blocks_the_recreation_of_a_member_stack() -> None:
+    world = create_stack(3)
+    get_host(world, 2).is_firewalled = True
+    world.destroy(get_instance(world, 3))
+    world.deleted_resources.append(build_member_stack(3))
+    with pytest.raises(CommandError, match=r"etcd-2 is running, although it does not answer.*security group"):
+        repair(world)
+    get_host(world, 2).is_firewalled = False
+    repair(world)
+
+
+def test_repair_is_not_suggested_for_a_revocation_list_that_a_firewall_blocks() -> None:
+    world = create_stack(3, Tls="on")
+    invoke_action(world, "add", "orders")
+    get_host(world, 2).is_firewalled = True
+    world.destroy(get_instance(world, 3))
+    assert "Unfinished" in invoke_action(world, "revoke", "orders")
+    problems = findings.diagnose_problems(SimulatedOperations(world).observe_cluster())
+    assert "revocation" in {problem.kind for problem in problems}
+    assert findings.choose_next_command(problems) == ""
 
 
 def test_members_that_the_repair_starts_get_the_revocation_list() -> None:
