@@ -35,7 +35,9 @@ from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from tests.support.fake_cloudformation import get_entry_instance
 from tests.support.simulated_recovery import (
+    DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
+    MEMORY_FAULT_OUTPUT,
     SimulatedOperations,
     SimulatedStack,
     build_member_stack,
@@ -44,6 +46,7 @@ from tests.unit.maintenance.test_client_certificates import invoke_action
 from tests.unit.resources.test_cluster_state_machine import Killed, ResizeStateMachine
 
 MAX_ADVISED_COMMANDS = 4
+FIREWALL_ADVICE = "let the functions reach the TCP ports"
 SEED, EXAMPLES = 1, 80
 FAULTS = ("crash", "stop", "terminate", "firewall", "fill disk", "damage", "delete stack")
 PHASES = (STOPPING, STOPPED, BOOTSTRAPPING, JOINING, RESUMING, REPLACING)
@@ -89,8 +92,12 @@ class RecoveryStateMachine(ResizeStateMachine):
     def create_world(self) -> SimulatedStack:
         return SimulatedStack(settings={"Tls": "on"})
 
-    @initialize(size=st.sampled_from((1, 2, 3, 3, 3, 5)))
-    def set_initial_size(self, size: int) -> None:
+    @initialize(
+        size=st.sampled_from((1, 2, 3, 3, 3, 5)),
+        damaged_data_output=st.sampled_from((DAMAGED_DATA_OUTPUT, MEMORY_FAULT_OUTPUT)),
+    )
+    def set_initial_size(self, size: int, damaged_data_output: str = DAMAGED_DATA_OUTPUT) -> None:
+        self.world.damaged_data_output = damaged_data_output
         self.resize(size)
         self.write_around_a_snapshot(is_damaged=False)
 
@@ -328,8 +335,8 @@ class RecoveryStateMachine(ResizeStateMachine):
     def follow_advice(self) -> None:
         """Run the command that ``status`` suggests, or the one that the last command's error message suggests.
 
-        No command can free a disk or open a firewall. The user does that if ``status`` names no command, or if members
-        cannot be replaced although the cluster has a quorum. The count of commands then starts again.
+        No command can free a disk or open a firewall. The user does that only if ``status`` names no command, or if
+        the last command has asked for nothing else. The commands before and after this manual step count together.
         """
         error, command_count = "", 0
         while not RepairOutcome(
@@ -337,9 +344,9 @@ class RecoveryStateMachine(ResizeStateMachine):
         ).is_complete:
             command = findings.choose_next_command(findings.diagnose_problems(situation))
             needs_user = any(host.is_firewalled or host.is_disk_full for host in self.world.hosts.values())
-            if needs_user and (not command or (error and situation.report["has_quorum"])):
+            if needs_user and (not command or FIREWALL_ADVICE in error):
                 self.fix_disks_and_firewalls()
-                error, command_count = "", 0
+                error = ""
                 continue
             command_count += 1
             assert command_count <= MAX_ADVISED_COMMANDS, "the advice does not end within four commands"
