@@ -49,6 +49,7 @@ from playground.server import (
 from playground.server.call_log import CallLogMiddleware
 from playground.server.engine import Engine
 from playground.server.lambda_faults import LambdaFaultMiddleware
+from playground.server.large_responses import LargeResponseMiddleware
 from playground.server.limits import ServiceQuotaMiddleware
 from playground.server.resolver import Resolver
 
@@ -100,7 +101,9 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     application = LambdaFaultMiddleware(
         CallLogMiddleware(
             ArchiveMiddleware(
-                ServiceQuotaMiddleware(app, control_dir), named_sources, control_dir / "published"
+                ServiceQuotaMiddleware(LargeResponseMiddleware(app), control_dir),
+                named_sources,
+                control_dir / "published",
             ),
             call_journal,
         ),
@@ -197,6 +200,8 @@ async def _serve_forever(
     config.bind = [f"fd://{os.environ['LISTENER']}", *(f"{host}:{port}" for host in extra_hosts)]
     config.certfile, config.keyfile = resolve_tls_material()
     config.keep_alive_timeout = 75
+    # S3 does not offer HTTP/2. curl would choose it, and upload several times slower because of its flow control.
+    config.alpn_protocols = ["http/1.1"]
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_sigterm)
     # Only SIGTERM ends the process.
     await serve(application, config, shutdown_trigger=asyncio.Event().wait)
