@@ -315,7 +315,8 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
                 Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
             )
         reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
-        return (Wait("start", reason, target.ready_timeout, remedy=_CHECK_OPTIONS_REMEDY),)
+        # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
+        return (Wait("start", reason, target.ready_timeout, poll_quickly=True, remedy=_CHECK_OPTIONS_REMEDY),)
     return (command,)
 
 
