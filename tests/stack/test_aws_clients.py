@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import socket
 import ssl
 import urllib.request
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ import pytest
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Instances, S3Endpoints
+from etcd_resize.aws.multipart import PART_BYTES
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
@@ -176,6 +178,40 @@ def test_small_snapshot_chunks_are_combined_into_multipart_parts(
     Bucket("parts").upload_snapshot("etcd", "now", iter([chunk] * 576))  # 18 MiB
     etag = s3.head_object(Bucket="parts", Key="etcd/snapshots/now.db")["ETag"].strip('"')
     assert etag.endswith("-3"), "the number of parts"
+
+
+def test_final_snapshot_is_copied_inside_s3_and_stored_only_if_it_is_intact(
+    aws: Playground, caplog: pytest.LogCaptureFixture
+) -> None:
+    s3, folder = aws.client("s3"), RestoreFolder("final")
+    s3.create_bucket(Bucket="final")
+    database = os.urandom(PART_BYTES + 4096)
+    digest = hashlib.sha256(database).digest()
+    for key, content in {"database": database, "digest": digest, "wrong-digest": digest[::-1]}.items():
+        s3.put_object(Bucket="final", Key=key, Body=content)
+    with pytest.raises(Retryable, match="incomplete or damaged"):
+        folder.verify_and_store_snapshot(
+            "etcd", "last", ["s3://final/database", "s3://final/wrong-digest"], "3.6.0"
+        )
+    assert s3.list_objects_v2(Bucket="final", Prefix="etcd/")["KeyCount"] == 0
+    assert s3.list_multipart_uploads(Bucket="final").get("Uploads", []) == []
+    folder.verify_and_store_snapshot("etcd", "last", ["s3://final/database", "s3://final/digest"], "3.6.0")
+    stored = s3.get_object(Bucket="final", Key="etcd/snapshots/last.db")
+    assert hashlib.sha256(stored["Body"].read()).digest() == hashlib.sha256(database + digest).digest()
+    assert stored["Metadata"] == {"version": "3.6.0"}
+    assert stored["ETag"].endswith('-2"'), "the number of parts"
+    assert "the copy failed" not in caplog.text
+
+
+def test_local_s3_does_not_offer_http2(aws: Playground) -> None:
+    """Real S3 does not offer it either, and an instance's upload would take several times as long with it."""
+    context = ssl.create_default_context(cafile=aws.certificate_path)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    with (
+        socket.create_connection(("127.0.0.1", aws.port)) as connection,
+        context.wrap_socket(connection, server_hostname="127.0.0.1") as tls,
+    ):
+        assert tls.selected_alpn_protocol() == "http/1.1"
 
 
 def test_invalid_or_missing_snapshot_is_not_restored(aws: Playground) -> None:

@@ -303,8 +303,8 @@ class FakeBucket:
     def presign_database_part_uploads(self, cluster: str, name: str) -> list[tuple[str, str]]:
         return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.get_upload_url_prefix(cluster)}{name}.0")]
 
-    def stream_and_verify_snapshot_parts(self, uris: list[str]) -> Iterator[bytes]:
-        yield self.describe_snapshot(uris[0]).uri.encode()
+    def verify_and_store_snapshot(self, cluster: str, name: str, uris: list[str], version: str) -> str:
+        return self.upload_snapshot(cluster, name, [self.describe_snapshot(uris[0]).uri.encode()], version)
 
     def find_etcd_archive(self, cluster: str, name: str) -> str:
         self._raise_if_broken()

@@ -21,6 +21,7 @@ from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
+from etcd_resize.aws.multipart import Original, upload_with_server_side_copies
 from etcd_resize.errors import RETRY_LATER_REMEDY, MalformedRecord, Missing, Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
@@ -398,23 +399,33 @@ class SnapshotStore(ObjectStore):
         chunks: Iterable[bytes],
         version: str = "",
         contents: KeyspaceSummary | None = None,
+        *,
+        original: Original | None = None,
     ) -> str:
         """Upload a snapshot, and return its URI.
 
         The etcd ``version`` and the ``contents`` are stored as metadata. Nothing is stored if iterating over
-        ``chunks`` raises an error.
+        ``chunks`` raises an error. Pass ``original`` if S3 already has the same bytes in other objects.
         """
         metadata = {
             _VERSION_METADATA_KEY: version,
             **({_CONTENTS_METADATA_KEY: json.dumps(to_dict(contents))} if contents else {}),
         }
-        return self._upload_chunks(f"{cluster}/snapshots/{name}.db", chunks, metadata)
+        return self._upload_chunks(f"{cluster}/snapshots/{name}.db", chunks, metadata, original)
 
-    def _upload_chunks(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
+    def _upload_chunks(
+        self, key: str, chunks: Iterable[bytes], metadata: dict[str, str], original: Original | None
+    ) -> str:
         """Upload the chunks as one object, and return its URI.
 
-        The parts have 8 MiB and are uploaded two at a time, so that little memory is needed.
+        S3 copies what a large object has in common with ``original``. Otherwise, the parts have 8 MiB and are uploaded
+        two at a time, so that little memory is needed.
         """
+        if original and original.is_worth_copying:
+            destination = {"Bucket": self._name, "Key": key}
+            with self._translate_errors(f"store {key}"):
+                upload_with_server_side_copies(self._s3, destination, metadata, chunks, original)
+            return f"s3://{self._name}/{key}"
         transfer = TransferConfig(multipart_chunksize=_PART_BYTES, max_concurrency=2)
         with self._translate_errors(f"store {key}"):
             self._s3.upload_fileobj(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
@@ -17,6 +17,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors, translate_aws_errors_with_remedy
 from etcd_resize.aws.bucket import SnapshotStore
+from etcd_resize.aws.multipart import Original, SourceObject
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
@@ -80,12 +81,17 @@ class RestoreFolder(SnapshotStore):
         with translate_aws_errors(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
             self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
-    def stream_and_verify_snapshot_parts(self, uris: Iterable[str]) -> Iterator[bytes]:
-        """Stream these S3 objects one after another, as the bytes of a single etcd snapshot.
+    def verify_and_store_snapshot(self, cluster: str, name: str, uris: Sequence[str], version: str) -> str:
+        """Join the S3 objects that an instance has uploaded into a snapshot of the cluster, and return its URI.
 
-        The iterator raises Retryable after the last chunk if the snapshot is damaged.
+        The objects are downloaded to verify the checksum, while S3 copies them. Raises Retryable, and stores nothing,
+        if the snapshot is damaged.
         """
-        return verify_stream(chunk for uri in uris for chunk in self._stream_object(uri))
+        with self._translate_errors("read the uploaded data"):
+            sources = tuple(map(self._describe_object, uris))
+        chunks = verify_stream(chunk for uri in uris for chunk in self._stream_object(uri))
+        original = Original(sources, has_bytes_at=lambda _offset, _content: True)
+        return self.upload_snapshot(cluster, name, chunks, version, original=original)
 
     def describe_snapshot(self, uri: str) -> RestoreSnapshot:
         """Read the size, revision, version, members and users of the etcd snapshot at ``s3://bucket/key``.
@@ -106,8 +112,7 @@ class RestoreFolder(SnapshotStore):
             return bytes(self._s3.get_object(Bucket=bucket, Key=key, Range=byte_range)["Body"].read())
 
         with _translate_snapshot_errors(uri):
-            first_byte = self._s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
-            size = int(first_byte["ContentRange"].rpartition("/")[2])
+            size = self._describe_object(uri).size
             return RestoreSnapshot(uri, "", size, **vars(read_snapshot_metadata(read_range, size)))
 
     def join_snapshot_parts_and_revoke_leases(
@@ -122,11 +127,12 @@ class RestoreFolder(SnapshotStore):
         snapshot only once between them.
         """
         with _translate_snapshot_errors(uris[0]):
-            inputs = [[(uri, self._read_etag(uri)) for uri in uris], leases, patroni]
+            sources = tuple(map(self._describe_object, uris))
+            inputs = [[(source.uri, source.etag) for source in sources], leases, patroni]
             cache_key = f"{cluster}/restore/{hashlib.sha256(to_json(inputs).encode()).hexdigest()}.json"
             prepared = self._read_cached_result(cache_key)
             if prepared is None:
-                prepared = self._prepare_snapshot(cluster, uris, leases, patroni, summarize=summarize)
+                prepared = self._prepare_snapshot(cluster, sources, leases, patroni, summarize=summarize)
                 if summarize:
                     # A recovery from an unchanged snapshot must work without the permission to write here.
                     with suppress(Refused):
@@ -134,10 +140,17 @@ class RestoreFolder(SnapshotStore):
         return prepared.snapshot, prepared.summary
 
     def _prepare_snapshot(
-        self, cluster: str, uris: Sequence[str], leases: str, patroni: PatroniHandling, *, summarize: bool
+        self,
+        cluster: str,
+        sources: tuple[SourceObject, ...],
+        leases: str,
+        patroni: PatroniHandling,
+        *,
+        summarize: bool,
     ) -> _PreparedSnapshot:
         """Download and verify a whole snapshot, and upload an edited copy unless it can be restored as it is."""
-        with self._download_and_open(uris) as (read, snapshot):
+        with self._download_and_open([source.uri for source in sources]) as (read, snapshot):
+            original = Original(sources, lambda offset, content: read(offset, len(content)) == content)
             edit = read_and_plan_snapshot_edit(read, snapshot.size, leases, patroni, summarize=summarize)
             key = _build_prepared_snapshot_key(cluster, snapshot, edit)
             if edit.summary.changes_data:
@@ -145,15 +158,15 @@ class RestoreFolder(SnapshotStore):
                 chunks = snapshot_file.stream_edited_snapshot(
                     read, edit.revoked_leases, edit.deletions, edit.puts, checksum
                 )
-                uri = self._upload_chunks(key, chunks, {})
+                uri = self._upload_chunks(key, chunks, {}, original)
                 revision = snapshot.revision + bool(edit.deletions) + bool(edit.puts)
                 result = replace(snapshot, uri=uri, sha256=checksum.file_sha256, revision=revision)
-            elif uris[1:]:
+            elif sources[1:]:
                 chunks = snapshot_file.read_chunks(read, 0, snapshot.size)
-                result = replace(snapshot, uri=self._upload_chunks(key, chunks, {}))
+                result = replace(snapshot, uri=self._upload_chunks(key, chunks, {}, original))
             else:
                 result = snapshot
-        return _PreparedSnapshot(result, edit.summary, self._read_etag(result.uri), time.time())
+        return _PreparedSnapshot(result, edit.summary, self._describe_object(result.uri).etag, time.time())
 
     def find_patroni_clusters(self, uris: Sequence[str]) -> tuple[PatroniCluster, ...]:
         """Return the Patroni clusters in the snapshot that consists of these S3 objects."""
@@ -179,16 +192,16 @@ class RestoreFolder(SnapshotStore):
             if (document := self._get_object(key)) is not None:
                 prepared = from_dict(_PreparedSnapshot, parse_json_object(document, key))
                 is_recent = time.time() - prepared.prepared_at < CACHE_SECONDS
-                if is_recent and self._read_etag(prepared.snapshot.uri) == prepared.etag:
+                if is_recent and self._describe_object(prepared.snapshot.uri).etag == prepared.etag:
                     return prepared
         return None
 
-    def _read_etag(self, uri: str) -> str:
-        """Return an object's ETag. This uses GET, because the response to HEAD does not explain a denial."""
+    def _describe_object(self, uri: str) -> SourceObject:
+        """Read an object's ETag and size. This uses GET, because the response to HEAD does not explain a denial."""
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         response = self._s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
         response["Body"].read()
-        return str(response["ETag"])
+        return SourceObject(uri, response["ETag"], int(response["ContentRange"].rpartition("/")[2]))
 
     def _stream_object(self, uri: str) -> Iterator[bytes]:
         bucket, _, key = uri.removeprefix("s3://").partition("/")

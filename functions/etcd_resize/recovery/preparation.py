@@ -110,11 +110,9 @@ class DataPreparation:
             raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
         name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
-        chunks = self._services.restore_folder.stream_and_verify_snapshot_parts(
-            self.member_data.upload_database(members[newest])
-        )
-        uri = self._services.snapshots.upload_snapshot(
-            self._stack.cluster, name, chunks, statuses[newest].version
+        parts = self.member_data.upload_database(members[newest])
+        uri = self._services.restore_folder.verify_and_store_snapshot(
+            self._stack.cluster, name, parts, statuses[newest].version
         )
         logger.info("snapshot from %s: %s", newest, uri)
 

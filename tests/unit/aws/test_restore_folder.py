@@ -32,7 +32,11 @@ class CountingS3:
         if (data := self.objects.get(request["Key"])) is None:
             raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject")
         self.downloads += request["Key"].endswith(".db") and "Range" not in request
-        return {"Body": StreamingBody(io.BytesIO(data), len(data)), "ETag": hashlib.sha256(data).hexdigest()}
+        return {
+            "Body": StreamingBody(io.BytesIO(data), len(data)),
+            "ETag": hashlib.sha256(data).hexdigest(),
+            "ContentRange": f"bytes 0-0/{len(data)}",
+        }
 
     def put_object(self, **request: Any) -> dict[str, str]:
         if not self.is_writable:

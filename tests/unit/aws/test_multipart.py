@@ -1,0 +1,108 @@
+"""Test that an object which S3 assembles from copied and uploaded parts has exactly the intended bytes."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import multipart
+from etcd_resize.aws.multipart import Original, SourceObject, upload_with_server_side_copies
+from etcd_resize.errors import Retryable
+
+FILE = b"aaaabbbbccccddddeeeeffffgg"
+"""The original file. These tests use parts of four bytes."""
+
+
+@pytest.fixture(autouse=True)
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(multipart, "PART_BYTES", 4)
+
+
+def compute_etag(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()
+
+
+class MultipartS3:
+    """A fake boto3 S3 client that stores the original file in the given objects, and accepts one multipart upload."""
+
+    def __init__(self, *contents: bytes) -> None:
+        self.objects = {str(index): content for index, content in enumerate(contents)}
+        self.original = Original(
+            tuple(
+                SourceObject(f"s3://bucket/{key}", compute_etag(content), len(content))
+                for key, content in self.objects.items()
+            ),
+            lambda offset, content: b"".join(contents).startswith(content, offset),
+        )
+        self.parts: dict[int, bytes] = {}
+        self.uploaded: set[bytes] = set()
+        self.is_aborted = False
+
+    def store(self, chunks: Iterable[bytes]) -> bytes:
+        """Store the chunks as an object, and return the content that it has in S3."""
+        upload_with_server_side_copies(self, {"Bucket": "bucket", "Key": "new"}, {}, chunks, self.original)
+        return self.objects["new"]
+
+    def create_multipart_upload(self, **_: object) -> dict[str, str]:
+        return {"UploadId": "1"}
+
+    def upload_part(self, **request: Any) -> dict[str, str]:
+        self.parts[request["PartNumber"]] = request["Body"]
+        self.uploaded.add(request["Body"])
+        return {"ETag": compute_etag(request["Body"])}
+
+    def upload_part_copy(self, **request: Any) -> dict[str, Any]:
+        source = self.objects[request["CopySource"]["Key"]]
+        if request["CopySourceIfMatch"] != compute_etag(source):
+            raise ClientError({"Error": {"Code": "PreconditionFailed"}}, "UploadPartCopy")
+        first, last = map(int, request["CopySourceRange"].removeprefix("bytes=").split("-"))
+        assert 0 <= first <= last < len(source)
+        self.parts[request["PartNumber"]] = source[first : last + 1]
+        return {"CopyPartResult": {"ETag": compute_etag(source[first : last + 1])}}
+
+    def complete_multipart_upload(self, **request: Any) -> None:
+        assert request["MultipartUpload"]["Parts"] == [
+            {"PartNumber": number, "ETag": compute_etag(content)}
+            for number, content in sorted(self.parts.items())
+        ]
+        self.objects[request["Key"]] = b"".join(content for _, content in sorted(self.parts.items()))
+
+    def abort_multipart_upload(self, **_: object) -> None:
+        self.is_aborted = True
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 3, 4, 9, 100])
+def test_only_the_changed_parts_are_uploaded(chunk_bytes: int) -> None:
+    s3, edited = MultipartS3(FILE), b"HEAD" + FILE[4:-2] + b"TAIL!"
+    chunks = (edited[offset : offset + chunk_bytes] for offset in range(0, len(edited), chunk_bytes))
+    assert s3.store(chunks) == edited
+    assert s3.uploaded == {b"HEAD", b"TAIL", b"!"}
+
+
+@pytest.mark.parametrize(("boundary", "uploaded"), [(8, {b"gg"}), (10, {b"cccc", b"gg"})])
+def test_parts_are_copied_from_several_objects(boundary: int, uploaded: set[bytes]) -> None:
+    s3 = MultipartS3(FILE[:boundary], FILE[boundary:])
+    assert s3.store([FILE]) == FILE
+    assert s3.uploaded == uploaded
+
+
+def test_nothing_is_copied_from_an_object_that_was_overwritten_after_it_was_read() -> None:
+    s3 = MultipartS3(FILE)
+    s3.objects["0"] = FILE.upper()
+    assert s3.store([FILE]) == FILE
+
+
+def test_nothing_is_stored_if_the_verification_fails_after_the_last_chunk() -> None:
+    def stream_damaged_snapshot() -> Iterator[bytes]:
+        yield FILE[:-2]
+        raise Retryable("the snapshot is damaged")
+
+    s3 = MultipartS3(FILE[:-2])
+    with pytest.raises(Retryable):
+        s3.store(stream_damaged_snapshot())
+    assert s3.is_aborted
+    assert "new" not in s3.objects
