@@ -20,6 +20,7 @@ from bench.commands import measure_resize_commands
 from bench.page import render_tables
 from bench.restore import measure_restores
 from bench.results import (
+    STACK_METHOD,
     summarize_command_measurements,
     summarize_growth_measurements,
     summarize_restore_measurements,
@@ -52,6 +53,9 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     restores: list[dict[str, Any]] = []
     echo("building the stack")
     with Playground(options.directory / "aws", network=options.network, port=options.port) as playground:
+        save_result = partial(
+            write_result, options.result, playground.default_etcd_version, growths, resizes, restores
+        )
         playground.build()
         for resize in measure_resize_commands(playground, options.commands) if options.commands else ():
             resizes.append(resize)
@@ -61,25 +65,38 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         for restore in measure_restores(playground, options.directory, dict(options.restores), echo):
             restores.append(restore)
             echo(RESTORE_LINE.format(**restore))
+            if restore["way"] == STACK_METHOD:  # The round is complete. A later failure must not lose it.
+                save_result()
         for growth in measure_cluster_growths(playground, options.directory, dict(options.rounds), echo):
             growths.append(growth)
             echo(GROWTH_LINE.format(**growth))
-        etcd = playground.default_etcd_version
-    output = summarize_growth_measurements(growths) | {
-        "day": time.strftime("%Y-%m-%d"),
-        "machine": describe_host_hardware(),
-        "etcd": etcd,
-    }
-    output["commands"] = summarize_command_measurements(resizes) if resizes else None
-    output["restores"] = summarize_restore_measurements(restores)
-    options.result.parent.mkdir(parents=True, exist_ok=True)
-    options.result.write_text(json.dumps(output, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+        output = save_result()
     shutil.rmtree(options.directory)
     for table in render_tables(output).values():
         console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     echo(f"written: {options.result}")
     rows = (*output["growths"], *output["restores"], output["commands"])
     return 0 if all(row["reached"] for row in rows if row) else 1
+
+
+def write_result(
+    path: Path,
+    etcd_version: str,
+    growths: Sequence[dict[str, Any]],
+    resizes: Sequence[dict[str, Any]],
+    restores: Sequence[dict[str, Any]],
+) -> dict[str, Any]:
+    """Summarize the measurements, write the summary to a JSON file, and return it."""
+    output = summarize_growth_measurements(growths) | {
+        "day": time.strftime("%Y-%m-%d"),
+        "machine": describe_host_hardware(),
+        "etcd": etcd_version,
+        "commands": summarize_command_measurements(resizes) if resizes else None,
+        "restores": summarize_restore_measurements(restores),
+    }
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(output, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    return output
 
 
 def make_progress_printer(console: Console) -> Callable[[str], None]:

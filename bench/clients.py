@@ -22,12 +22,18 @@ VALUE_BYTES = 64 * 1024
 """The size of each value. etcd keeps thousands of log entries in memory, so the values must not be larger."""
 
 
-def fill_cluster(urls: Sequence[str], client_bundle: ClientBundleLoader, megabytes: int) -> None:
-    """Write ``megabytes`` of random data into a cluster."""
+def fill_cluster(
+    urls: Sequence[str], client_bundle: ClientBundleLoader, megabytes: int, values_per_write: int = 1
+) -> None:
+    """Write ``megabytes`` of random data into a cluster.
+
+    More ``values_per_write`` are faster, but make etcd's log entries larger, and so increase its memory use.
+    """
     value = os.urandom(VALUE_BYTES)
+    pairs = [(b"/data/%d" % number, value) for number in range(megabytes * 10**6 // VALUE_BYTES)]
+    batches = [pairs[first : first + values_per_write] for first in range(0, len(pairs), values_per_write)]
     with closing(Connections(client_bundle)) as connections, ThreadPoolExecutor(2 * WRITER_COUNT) as pool:
-        keys = [b"/data/%d" % number for number in range(megabytes * 10**6 // VALUE_BYTES)]
-        list(pool.map(lambda key: connections.put(urls[0], key, value, STEP_TIMEOUT_SECONDS), keys))
+        list(pool.map(lambda batch: connections.put_all(urls[0], batch, STEP_TIMEOUT_SECONDS), batches))
 
 
 class Writers:

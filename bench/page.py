@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import sys
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
+from bench.restore_profile import STEPS
 from bench.results import (
     MAX_RESTORE_RATIO,
     MAX_SAM_TO_COMMAND_RATIO,
@@ -24,6 +27,7 @@ GROWTH_TABLE_MARKER, END_MARKER = (
 )
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
+PROFILE_CELL = "{seconds:.1f} ({function_cpu_seconds:.1f}, {server_cpu_seconds:.1f})"
 GOALS_TEXT = (
     f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the"
     " median of its longest writes is not above the script's."
@@ -67,11 +71,15 @@ def render_command_table(result: Mapping[str, Any]) -> list[str]:
     return _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
 
 
-def render_restore_table(result: Mapping[str, Any]) -> list[str]:
-    """Return a Markdown table that compares ``etcd-resize restore`` with a bare script, and with Lambda's limits."""
+def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
+    """Return Markdown tables that compare ``etcd-resize restore`` with a bare script, and with Lambda's limits.
+
+    The last table is the profile of the steps.
+    """
+    restores = result["restores"]
     header = (
-        *("data", "rounds", "script, s", "stack, s", "ratio"),
-        *("functions' CPU time, s", "on Lambda, s", "peak memory, MB"),
+        *("data", "rounds", "script, s", "command, s", "ratio", "goal reached"),
+        *("last snapshot, s", "ratio without the last snapshot", "cluster down, s"),
     )
     rows = [
         (
@@ -79,18 +87,61 @@ def render_restore_table(result: Mapping[str, Any]) -> list[str]:
             str(row["rounds"]),
             f"{row['script_seconds']:.1f}",
             f"{row['stack_seconds']:.1f}",
-            f"**{row['stack_seconds'] / row['script_seconds']:.1f}**",
+            f"**{row['stack_seconds'] / row['script_seconds']:.2f}**",
+            "yes" if row["reached"] else "no",
+            f"{row['final_snapshot_seconds']:.1f} ({row['final_snapshot_seconds'] / row['stack_seconds']:.0%})",
+            f"{(row['stack_seconds'] - row['final_snapshot_seconds']) / row['script_seconds']:.2f}",
+            f"{row['downtime_seconds']:.1f}",
+        )
+        for row in restores
+    ]
+    goal = (
+        f"The goal is that the whole command takes at most {MAX_RESTORE_RATIO:g} times as long as the script."
+    )
+    if missed := [f"{row['megabytes']} MB" for row in restores if not row["reached"]]:
+        goal += f" **It is not reached with {' and '.join(missed)}.**"
+    return [
+        *_render_table(result, header, rows, goal),
+        "",
+        *_render_lambda_usage_table(restores),
+        "",
+        *_render_profile_table(restores),
+    ]
+
+
+def _render_lambda_usage_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
+    header = (
+        *("data", "CPU time of the Lambda functions, s"),
+        f"estimate for Lambda, s (limit: {PROVIDER_TIMEOUT_SECONDS} for each invocation)",
+        f"highest peak memory, MB (limit: {PROVIDER_MEGABYTES})",
+    )
+    rows = [
+        (
+            f"{row['megabytes']} MB",
             f"{row['function_cpu_seconds']:.1f}",
             f"{row['lambda_seconds']:.0f}",
             f"{row['function_peak_megabytes']:.0f}",
         )
-        for row in result["restores"]
+        for row in restores
     ]
-    goal = (
-        f"The goal is a ratio of at most {MAX_RESTORE_RATIO:g}. The function has {PROVIDER_MEGABYTES} MB, and"
-        f" {PROVIDER_TIMEOUT_SECONDS} seconds for each invocation."
+    return _format_rows(header, rows)
+
+
+def _render_profile_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
+    header = ("step", *(f"{row['megabytes']} MB, s" for row in restores))
+    rows = [
+        (f"{number}. {step}", *(PROFILE_CELL.format(**row["profile"][step]) for row in restores))
+        for number, step in enumerate(STEPS, 1)
+    ]
+    legend = (
+        "Each cell has the duration of the step. In parentheses are the CPU times of the Lambda functions and of the"
+        " playground's server."
     )
-    return _render_table(result, header, rows, goal)
+    return [*_format_rows(header, rows), "", legend]
+
+
+def _format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    return [f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)]
 
 
 def _render_table(
@@ -99,7 +150,7 @@ def _render_table(
     return [
         f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
         "",
-        *(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)),
+        *_format_rows(header, rows),
         "",
         goal,
     ]
@@ -113,7 +164,7 @@ def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
     sections = (
         (GROWTH_TABLE_MARKER, "growths", render_growth_table),
         (COMMAND_TABLE_MARKER, "commands", render_command_table),
-        (RESTORE_TABLE_MARKER, "restores", render_restore_table),
+        (RESTORE_TABLE_MARKER, "restores", render_restore_tables),
     )
     return {marker: render(result) for marker, key, render in sections if result.get(key)}
 
@@ -127,10 +178,17 @@ def replace_between_markers(
     return "\n".join([before + start_marker, "", *new_lines, "", END_MARKER + after])
 
 
-def main() -> int:
-    """Replace the tables in docs/bench.md with the results of the last benchmark run."""
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Replace the tables in docs/bench.md for which a benchmark run has results, and keep the other tables."""
+    parser = argparse.ArgumentParser(prog="python -m bench.page", description=main.__doc__)
+    parser.add_argument(
+        "result", type=Path, nargs="?", default=RESULT_FILE, help="the result file of the run"
+    )
+    result_file = parser.parse_args(arguments).result
+    if not result_file.is_file():
+        parser.error(f"{result_file} does not exist: run make bench first")
     text = PAGE_FILE.read_text(encoding="utf-8")
-    for marker, table in render_tables(json.loads(RESULT_FILE.read_text(encoding="utf-8"))).items():
+    for marker, table in render_tables(json.loads(result_file.read_text(encoding="utf-8"))).items():
         text = replace_between_markers(text, table, marker)
     PAGE_FILE.write_text(text, encoding="utf-8")
     return 0

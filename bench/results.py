@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
+from bench.restore_profile import DOWNTIME_STEPS, FINAL_SNAPSHOT_STEPS
+
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""
 MAX_STACK_TO_SCRIPT_RATIO = 1.15
@@ -85,14 +87,25 @@ def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) ->
                 "rounds": len(stack),
                 "script_seconds": script_seconds,
                 "stack_seconds": stack_seconds,
+                "final_snapshot_seconds": _compute_median_step_seconds(stack, FINAL_SNAPSHOT_STEPS),
+                "downtime_seconds": _compute_median_step_seconds(stack, DOWNTIME_STEPS),
                 "function_cpu_seconds": cpu_seconds,
                 "lambda_seconds": cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES,
                 "function_peak_megabytes": max(run["function_peak_megabytes"] for run in stack),
-                "profile": stack[-1]["profile"],
+                "profile": {
+                    step: {name: median(run["profile"][step][name] for run in stack) for name in figures}
+                    for step, figures in stack[-1]["profile"].items()
+                },
+                "log": stack[-1]["log"],
                 "reached": stack_seconds <= MAX_RESTORE_RATIO * script_seconds,
             }
         )
     return rows
+
+
+def _compute_median_step_seconds(restores: Sequence[Mapping[str, Any]], steps: Sequence[str]) -> float:
+    """Return the median of the time that these restores have spent in the given steps."""
+    return float(median(sum(restore["profile"][step]["seconds"] for step in steps) for restore in restores))
 
 
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

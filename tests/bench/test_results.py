@@ -16,6 +16,7 @@ from bench.page import (
     render_tables,
     replace_between_markers,
 )
+from bench.restore_profile import STEPS, CpuSample, build_profile
 from bench.results import (
     ETCD_RESIZE_COMMAND,
     SAM_COMMAND,
@@ -88,23 +89,47 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     assert f"| `sam deploy` | 1 | {seconds:.1f} | 8.0 |" in after
 
 
-@pytest.mark.parametrize(("seconds", "reached"), [(15.0, True), (16.0, False)])
-def test_restore_is_compared_with_the_script_and_with_the_limits_of_lambda(
-    seconds: float, *, reached: bool
+@pytest.mark.parametrize(
+    ("seconds", "figures"),
+    [
+        (15.0, "15.0 | **1.50** | yes | 4.0 (27%) | 1.10 | 8.0"),
+        (16.0, "16.0 | **1.60** | no | 4.0 (25%) | 1.20 | 8.0"),
+    ],
+)
+def test_restore_goal_applies_to_the_whole_command_and_a_miss_is_reported(
+    seconds: float, figures: str
 ) -> None:
-    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": []}
+    profile = {step: {"seconds": 2, "function_cpu_seconds": 1, "server_cpu_seconds": 0.5} for step in STEPS}
+    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": profile, "log": []}
     restores = summarize_restore_measurements(
         [
             {"megabytes": 2000, "way": SCRIPT_METHOD, "seconds": 10},
             {"megabytes": 2000, "way": STACK_METHOD, "seconds": seconds, **usage},
         ]
     )
-    assert [row["reached"] for row in restores] == [reached]
-    tables = render_tables(
+    ((marker, lines),) = render_tables(
         {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
-    )
-    assert (
-        f"| 2000 MB | 1 | 10.0 | {seconds} | **{seconds / 10}** | 10.0 | 35 | 130 |"
-        in tables[RESTORE_TABLE_MARKER]
-    )
-    assert RESTORE_TABLE_MARKER in PAGE_FILE.read_text(encoding="utf-8")
+    ).items()
+    assert f"| 2000 MB | 1 | 10.0 | {figures} |" in lines
+    assert ("It is not reached with 2000 MB." in "".join(lines)) is ("no" in figures)
+    assert "| 2000 MB | 10.0 | 35 | 130 |" in lines
+    assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in lines
+    assert marker == RESTORE_TABLE_MARKER
+    assert marker in PAGE_FILE.read_text(encoding="utf-8")
+
+
+def test_restore_profile_divides_the_whole_command_into_steps() -> None:
+    log = [
+        (103.0, "REPORT RequestId: 1\tDuration: 2000 ms\tBilled Duration: 2000 ms"),
+        (106.0, "plan: recover (phase stopping): stop all members"),
+        (107.0, "plan: stop all members: done"),
+        (110.0, "plan: recover (phase stopped): save the newest data in a last snapshot"),
+        (115.0, "plan: read the data of a member: done"),
+        (121.0, "plan: recover (phase stopped): prepare the data of the new cluster"),
+        (128.0, "REPORT RequestId: 2\tDuration: 24000 ms\tBilled Duration: 24000 ms"),
+    ]
+    samples = [CpuSample(100 + second, 2 * second, 50 + 3 * second) for second in range(37)]
+    assert build_profile(100, 136, log, samples) == {
+        step: {"seconds": seconds, "function_cpu_seconds": 2 * seconds, "server_cpu_seconds": 3 * seconds}
+        for seconds, step in enumerate(STEPS, 1)
+    }
