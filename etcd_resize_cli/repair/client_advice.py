@@ -117,7 +117,8 @@ def _describe_logins(summary: LeaseSummary | None, *, had_users: bool) -> Iterat
     """Yield the line that says which clients must be restarted, unless authentication is known to be disabled.
 
     etcd's token contains the raft index of the login, and etcd waits for that index before it checks the token. The
-    index starts again after a recovery, so a call with an old token hangs instead of failing.
+    agent raises the restored index, so that old tokens fail at once. But older agents do not, and the instance that
+    starts the new cluster is chosen only after the confirmation, so the advice does not rely on that.
     """
     auth_enabled = summary.auth_enabled if summary else None
     if auth_enabled is False and not had_users:
@@ -125,8 +126,8 @@ def _describe_logins(summary: LeaseSummary | None, *, had_users: bool) -> Iterat
     lead = "Restart" if auth_enabled or had_users else "If etcd has users, restart"
     users = f" (users: {format_names(summary.password_users)})" if summary and summary.password_users else ""
     yield (
-        f"{lead} every client that logs in with a password{users} when etcd is back. Otherwise its calls hang, although"
-        " etcd is healthy. Clients that use only a certificate need no restart."
+        f"{lead} every client that logs in with a password{users} when etcd is back. Otherwise its calls can hang,"
+        " although etcd is healthy. Clients that use only a certificate need no restart."
     )
 
 

@@ -7,12 +7,15 @@
 # member's own data is intact.
 . ./lib/common.sh
 . ./lib/data_directory.sh
+. ./lib/raft_index.sh
 . ./lib/transfer.sh
 
 DEFAULT_REVISION_BUMP=1000000000
 DOWNLOAD_ATTEMPTS=6
 DOWNLOAD_RETRY_SECONDS=5
 CURL_WRITE_ERROR=23
+# The versions whose files raise_raft_index has been tested with.
+EDITABLE_VERSIONS='^etcdutl version: 3\.[567]\.'
 
 source=$1
 expected_sha256=$2
@@ -66,12 +69,12 @@ download_snapshot() {
 
 # Build a data directory in the draft directory from a snapshot or database file.
 build_data_directory() {
-    local file="$1" tool=etcdutl etcd_dir
+    local file="$1" tool=etcdutl etcd_dir version
     image=$(find_container_image)
     etcd_dir=$(get_unit_property ExecStart | sed -n 's/^{ path=\([^ ]*\)\/.*/\1/p' | tail -n 1)
     export PATH="/usr/lib/etcd-resize:$etcd_dir:$PATH" ETCDCTL_API=3
     # etcd 3.4 has no etcdutl.
-    run_etcd_tool etcdutl version >/dev/null 2>&1 || tool=etcdctl
+    version=$(run_etcd_tool etcdutl version 2>/dev/null) || tool=etcdctl
 
     # A recovery brings its own cluster token. A new stack uses the one in the member's settings.
     ETCD_INITIAL_CLUSTER_TOKEN=$(get_unit_variable ETCD_INITIAL_CLUSTER_TOKEN)
@@ -90,7 +93,10 @@ build_data_directory() {
     fi
     # Only a snapshot ends with a hash.
     [ "$file" != "$DATABASE_FILE" ] || set -- "$@" --skip-hash-check
-    run_etcd_tool "$tool" snapshot restore "$file" "$@"
+    run_etcd_tool "$tool" snapshot restore "$file" "$@" || return
+    if echo "$version" | grep -q "$EDITABLE_VERSIONS"; then
+        raise_raft_index "$DRAFT_DIR/new/member"
+    fi
 }
 
 # Build the new data, and put it in the place of the member's own. The output explains a failure.

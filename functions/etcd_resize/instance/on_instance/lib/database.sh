@@ -1,4 +1,4 @@
-# Read the revision from etcd's database file. etcdutl would read the whole file for it, and needs etcd to be stopped.
+# Read single values from etcd's database file. etcdutl would read the whole file for them, and needs etcd to be stopped.
 #
 # The file is a bolt B+tree (https://github.com/etcd-io/bbolt/blob/main/internal/common/page.go). The keys of its
 # bucket "key" begin with their revision, so the last key has the current one. Positions and sizes are in bytes.
@@ -20,20 +20,18 @@ LEAF_KEY_POSITION_OFFSET=4
 LEAF_KEY_SIZE_OFFSET=8
 # The value of a bucket begins with its root page. If that is 0, the page itself follows the header.
 BUCKET_HEADER_SIZE=16
-KEY_BUCKET_NAME_HEX=6b6579
-KEY_BUCKET_NAME_SIZE=3
-REVISION_SIZE=8
 EMPTY_DATABASE_REVISION=1
 # The pages of a damaged file could form a cycle.
 MAX_TREE_DEPTH=20
 
 # Print bytes of the database in a format of od. Usage: read_bytes FORMAT POSITION SIZE
 read_bytes() {
-    od -An -v "-t$1" "-j$2" "-N$3" "$DATABASE_FILE" | tr -d ' '
+    od -An -v "-t$1" "-j$2" "-N$3" "$DATABASE_FILE" | tr -d ' \n'
 }
 read_uint16() { read_bytes u2 "$1" 2; }
 read_uint32() { read_bytes u4 "$1" 4; }
 read_uint64() { read_bytes u8 "$1" 8; }
+read_big_endian_uint64() { echo $((0x$(read_bytes x1 "$1" 8))); }
 
 # Print the position of the page whose number is stored at the given position.
 follow_page_pointer() {
@@ -56,38 +54,58 @@ locate_key() {
     echo $(($1 + $(read_uint32 $(($1 + LEAF_KEY_POSITION_OFFSET)))))
 }
 
-is_key_bucket() {
-    [ "$(read_uint32 $(($1 + LEAF_KEY_SIZE_OFFSET)))" = "$KEY_BUCKET_NAME_SIZE" ] &&
-        [ "$(read_bytes x1 "$(locate_key "$1")" "$KEY_BUCKET_NAME_SIZE")" = "$KEY_BUCKET_NAME_HEX" ]
+# Return whether a leaf element has the given key. Usage: has_key ELEMENT KEY
+has_key() {
+    [ "$(read_uint32 $(($1 + LEAF_KEY_SIZE_OFFSET)))" = ${#2} ] &&
+        [ "$(read_bytes c "$(locate_key "$1")" ${#2})" = "$2" ]
 }
 
-# Print the position of the root page of the bucket "key". Usage: find_key_bucket PAGE DEPTH
-find_key_bucket() {
-    local element bucket
-    [ "$2" -lt "$MAX_TREE_DEPTH" ] || return
+# Print the position of the value of a key in a small tree, or fail. Usage: search_tree PAGE KEY DEPTH
+search_tree() {
+    local element
+    [ "$3" -lt "$MAX_TREE_DEPTH" ] || return
     for element in $(list_elements "$1"); do
         if is_branch_page "$1"; then
-            find_key_bucket "$(follow_page_pointer $((element + BRANCH_CHILD_PAGE_OFFSET)))" $(($2 + 1))
-        elif is_key_bucket "$element"; then
-            bucket=$(($(locate_key "$element") + KEY_BUCKET_NAME_SIZE))
-            if [ "$(read_uint64 "$bucket")" = 0 ]; then
-                echo $((bucket + BUCKET_HEADER_SIZE))
-            else
-                follow_page_pointer "$bucket"
-            fi
+            search_tree "$(follow_page_pointer $((element + BRANCH_CHILD_PAGE_OFFSET)))" "$2" $(($3 + 1)) && return
+        elif has_key "$element" "$2"; then
+            echo $(($(locate_key "$element") + ${#2}))
+            return
         fi
     done
+    return 1
 }
 
-# Print the revision of the last key. With a damaged file, this fails or prints nothing.
-find_last_revision() {
-    local meta=0 page element depth=0
+# Set page_size and root_page from the current meta page. Fail if the file is not a bolt database.
+read_meta_page() {
+    local meta=0
     [ "$(read_uint32 "$META_MAGIC_OFFSET")" = "$BOLT_MAGIC" ] || return
     page_size=$(read_uint32 "$META_PAGE_SIZE_OFFSET")
     [ "$(read_uint64 "$META_TRANSACTION_OFFSET")" -gt "$(read_uint64 $((page_size + META_TRANSACTION_OFFSET)))" ] ||
         meta=$page_size
-    page=$(find_key_bucket "$(follow_page_pointer $((meta + META_ROOT_PAGE_OFFSET)))" 0)
-    [ -n "$page" ] || return
+    root_page=$(follow_page_pointer $((meta + META_ROOT_PAGE_OFFSET)))
+}
+
+# Print the position of the root page of the bucket with the given name, or fail.
+locate_bucket() {
+    local bucket
+    bucket=$(search_tree "$root_page" "$1" 0) || return
+    if [ "$(read_uint64 "$bucket")" = 0 ]; then
+        echo $((bucket + BUCKET_HEADER_SIZE))
+    else
+        follow_page_pointer "$bucket"
+    fi
+}
+
+# Print the position of the value of a key in a small bucket, or fail. Usage: locate_value BUCKET KEY
+locate_value() {
+    local page
+    read_meta_page && page=$(locate_bucket "$1") && search_tree "$page" "$2" 0
+}
+
+# Print the revision of the last key. With a damaged file, this fails or prints nothing.
+find_last_revision() {
+    local page element depth=0
+    read_meta_page && page=$(locate_bucket key) || return
     while is_branch_page "$page"; do
         [ $((depth += 1)) -lt "$MAX_TREE_DEPTH" ] || return
         element=$(list_elements "$page" | tail -n 1)
@@ -97,7 +115,7 @@ find_last_revision() {
     if [ -z "$element" ]; then
         echo "$EMPTY_DATABASE_REVISION"
     else
-        echo $((0x$(read_bytes x1 "$(locate_key "$element")" "$REVISION_SIZE")))
+        read_big_endian_uint64 "$(locate_key "$element")"
     fi
 }
 

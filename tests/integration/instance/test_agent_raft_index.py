@@ -1,0 +1,159 @@
+"""Test that a restored etcd rejects the login tokens of the old cluster, so that clients log in again by themselves."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import subprocess
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.instance import on_instance
+from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command
+from playground.host.waiting import wait_until
+from tests.support.bare_restore import RestorableEtcd
+from tests.support.patroni import FAST_LOOP_SETTINGS, PATRONI_VERSION_PARAMS, Node, Settings
+from tests.support.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+
+LOGIN = {"name": "root", "password": "secret"}
+WRITES_BEFORE_LOGIN = 200
+"""These writes give a token an index that a cluster which starts again at index 1 does not reach during a test."""
+
+
+def call_etcd(member, path, body, token=""):
+    """Call etcd's JSON API, and return the response, even if it is an error."""
+    headers = {"Authorization": token} if token else {}
+    request = urllib.request.Request(
+        f"{member.identity.client_url}/v3/{path}", json.dumps(body).encode(), headers
+    )
+    try:
+        with urllib.request.urlopen(request, timeout=20) as response:
+            return json.load(response)
+    except urllib.error.HTTPError as error:
+        with error:
+            return json.load(error)
+
+
+@pytest.fixture
+def source(addresses, tmp_path):
+    with serve_folder(tmp_path, addresses[0]) as format_source:
+        yield format_source
+
+
+@pytest.fixture
+def member(each_etcd, addresses, tmp_path, source, request):
+    """Return the only member of a cluster with authentication."""
+    member = RecoveryMember(each_etcd, tmp_path, "etcd-1", addresses[1])
+    request.addfinalizer(member.machine.terminate)
+    member.send_command(build_join_command(member.single_member_cluster, "new"))
+    member.wait_until_healthy()
+    for _ in range(WRITES_BEFORE_LOGIN):
+        member.put("key")
+    call_etcd(member, "auth/user/add", LOGIN)
+    call_etcd(member, "auth/user/grant", {"user": "root", "role": "root"})
+    assert "header" in call_etcd(member, "auth/enable", {})
+    return member
+
+
+@pytest.fixture
+def etcdctl(each_etcd, member):
+    """Return the beginning of a command line that runs etcdctl as root."""
+    options = [f"--endpoints={member.identity.client_url}", "--dial-timeout=30s", "--command-timeout=30s"]
+    return [each_etcd.with_name("etcdctl"), "--user=root:secret", *options]
+
+
+def run(*command):
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+
+def recover(member, data, number=1):
+    """Stop the member, and start a new cluster from the data, as the recovery with this number would."""
+    member.stop_etcd()
+    member.start_recovery(f"{data} {number * REVISION_BUMP}", f"token-{number}")
+    member.wait_until_healthy()
+
+
+def test_old_token_is_rejected_after_each_recovery(member, etcdctl, source, tmp_path):
+    run(*etcdctl, "snapshot", "save", tmp_path / "snapshot.db")
+    for number, data in enumerate([OWN_DATA_SOURCE, source("snapshot.db"), source("snapshot.db")], start=1):
+        token = call_etcd(member, "auth/authenticate", LOGIN)["token"]
+        recover(member, data, number)
+        assert "invalid auth token" in call_etcd(member, "kv/range", {"key": "YQ=="}, token)["message"]
+    run(*etcdctl, "put", "later", "write")
+    member.power_cycle()
+    member.wait_until_healthy()
+    assert run(*etcdctl, "get", "--prefix", "").split() == ["key", "value", "later", "write"]
+
+
+def test_go_client_logs_in_again(member, etcdctl):
+    """``etcdctl txn`` logs in, and then waits for its input, so it sends the transaction with the old token."""
+
+    def read_index():
+        return int(call_etcd(member, "maintenance/status", {}, token)["raftAppliedIndex"])
+
+    token = call_etcd(member, "auth/authenticate", LOGIN)["token"]
+    index = read_index()
+    with subprocess.Popen(
+        [*etcdctl, "txn"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as client:
+        try:
+            wait_until(lambda: read_index() > index, "etcdctl has logged in")
+            recover(member, OWN_DATA_SOURCE)
+            output, _ = client.communicate("\nput after restore\n\n\n", TIMEOUT_SECONDS)
+        finally:
+            client.kill()
+    assert output.split() == ["SUCCESS", "OK"]
+
+
+@pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
+def test_patroni_logs_in_again(member, etcdctl, version, addresses, tmp_path, request):
+    section = f"etcd3: {{hosts: ['{member.identity.address}:2379'], username: root, password: secret}}\n"
+    node = Node(Settings("orders", section, version, FAST_LOOP_SETTINGS), tmp_path / "node", addresses[2])
+    request.addfinalizer(node.tear_down)
+    node.launch()
+    node.wait_for_role("primary")
+    recover(member, OWN_DATA_SOURCE)
+    run(*etcdctl, "del", "/service/orders/leader")
+    wait_until(
+        lambda: run(*etcdctl, "get", "/service/orders/leader", "--print-value-only") == "node",
+        "Patroni takes the lock again",
+        TIMEOUT_SECONDS,
+        interval=2,  # Each poll logs in, which advances the raft index.
+    )
+    node.wait_for_role("primary")
+
+
+def test_only_intact_data_with_authentication_is_edited(etcd, addresses, tmp_path, request):
+    cluster = RestorableEtcd(etcd, tmp_path, addresses[0])
+    request.addfinalizer(cluster.process.kill)
+    without_users = cluster.take_snapshot()
+    cluster.run_etcdctl("user", "add", "root:secret")
+    cluster.run_etcdctl("auth", "enable")
+    with_users = cluster.stop()
+
+    def is_edited(name, snapshot, damaged_file=""):
+        file, folder = tmp_path / f"{name}.db", tmp_path / name / "member"
+        file.write_bytes(snapshot)
+        run(etcd.with_name("etcdutl"), "snapshot", "restore", file, f"--data-dir={folder.parent}")
+        if damaged_file:
+            with next(folder.glob(damaged_file)).open("r+b") as damaged:
+                damaged.seek(40)
+                damaged.write(b"damage")
+
+        def hash_files():
+            return {path: hashlib.sha256(path.read_bytes()).digest() for path in folder.glob("*/*")}
+
+        before = hash_files()
+        script = 'is_number() { [ "$1" -ge 0 ]; }; . ./lib/raft_index.sh; raise_raft_index "$0"'
+        subprocess.run(["sh", "-c", script, folder], cwd=Path(on_instance.__file__).parent, check=True)
+        return hash_files() != before
+
+    assert is_edited("intact", with_users)
+    assert not is_edited("without-users", without_users)
+    assert not is_edited("unknown-log", with_users, "wal/*.wal")
+    assert not is_edited("unknown-snapshot", with_users, "snap/*.snap")
