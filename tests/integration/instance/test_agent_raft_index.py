@@ -7,7 +7,9 @@ import json
 import subprocess
 import urllib.error
 import urllib.request
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -25,14 +27,14 @@ WRITES_BEFORE_LOGIN = 200
 """These writes give a token an index that a cluster which starts again at index 1 does not reach during a test."""
 
 
-def call_etcd(member, path, body, token=""):
+def call_etcd(member: RecoveryMember, path: str, body: dict[str, str], token: str = "") -> dict[str, Any]:
     """Call etcd's JSON API, and return the response, even if it is an error."""
     headers = {"Authorization": token} if token else {}
     request = urllib.request.Request(
-        f"{member.identity.client_url}/v3/{path}", json.dumps(body).encode(), headers
+        f"http://{member.identity.address}:2379/v3/{path}", json.dumps(body).encode(), headers
     )
     try:
-        with urllib.request.urlopen(request, timeout=20) as response:
+        with urllib.request.urlopen(request, timeout=20) as response:  # noqa: S310 - This is the test's etcd.
             return json.load(response)
     except urllib.error.HTTPError as error:
         with error:
@@ -40,45 +42,51 @@ def call_etcd(member, path, body, token=""):
 
 
 @pytest.fixture
-def source(addresses, tmp_path):
+def source(addresses: list[str], tmp_path: Path) -> Iterator[Callable[[str], str]]:
     with serve_folder(tmp_path, addresses[0]) as format_source:
         yield format_source
 
 
 @pytest.fixture
-def member(each_etcd, addresses, tmp_path, source, request):
-    """Return the only member of a cluster with authentication."""
+def member(
+    each_etcd: Path, addresses: list[str], tmp_path: Path, source: Callable[[str], str]
+) -> Iterator[RecoveryMember]:
+    """Yield the only member of a cluster with authentication."""
     member = RecoveryMember(each_etcd, tmp_path, "etcd-1", addresses[1])
-    request.addfinalizer(member.machine.terminate)
-    member.send_command(build_join_command(member.single_member_cluster, "new"))
-    member.wait_until_healthy()
-    for _ in range(WRITES_BEFORE_LOGIN):
-        member.put("key")
-    call_etcd(member, "auth/user/add", LOGIN)
-    call_etcd(member, "auth/user/grant", {"user": "root", "role": "root"})
-    assert "header" in call_etcd(member, "auth/enable", {})
-    return member
+    try:
+        member.send_command(build_join_command(member.single_member_cluster, "new"))
+        member.wait_until_healthy()
+        for _ in range(WRITES_BEFORE_LOGIN):
+            member.put("key")
+        call_etcd(member, "auth/user/add", LOGIN)
+        call_etcd(member, "auth/user/grant", {"user": "root", "role": "root"})
+        assert "header" in call_etcd(member, "auth/enable", {})
+        yield member
+    finally:
+        member.machine.terminate()
 
 
 @pytest.fixture
-def etcdctl(each_etcd, member):
+def etcdctl(each_etcd: Path, member: RecoveryMember) -> list[str]:
     """Return the beginning of a command line that runs etcdctl as root."""
     options = [f"--endpoints={member.identity.client_url}", "--dial-timeout=30s", "--command-timeout=30s"]
-    return [each_etcd.with_name("etcdctl"), "--user=root:secret", *options]
+    return [str(each_etcd.with_name("etcdctl")), "--user=root:secret", *options]
 
 
-def run(*command):
+def run(*command: str | Path) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
-def recover(member, data, number=1):
+def recover(member: RecoveryMember, data: str, number: int = 1) -> None:
     """Stop the member, and start a new cluster from the data, as the recovery with this number would."""
     member.stop_etcd()
     member.start_recovery(f"{data} {number * REVISION_BUMP}", f"token-{number}")
     member.wait_until_healthy()
 
 
-def test_old_token_is_rejected_after_each_recovery(member, etcdctl, source, tmp_path):
+def test_old_token_is_rejected_after_each_recovery(
+    member: RecoveryMember, etcdctl: list[str], source: Callable[[str], str], tmp_path: Path
+) -> None:
     run(*etcdctl, "snapshot", "save", tmp_path / "snapshot.db")
     for number, data in enumerate([OWN_DATA_SOURCE, source("snapshot.db"), source("snapshot.db")], start=1):
         token = call_etcd(member, "auth/authenticate", LOGIN)["token"]
@@ -90,10 +98,10 @@ def test_old_token_is_rejected_after_each_recovery(member, etcdctl, source, tmp_
     assert run(*etcdctl, "get", "--prefix", "").split() == ["key", "value", "later", "write"]
 
 
-def test_go_client_logs_in_again(member, etcdctl):
+def test_go_client_logs_in_again(member: RecoveryMember, etcdctl: list[str]) -> None:
     """``etcdctl txn`` logs in, and then waits for its input, so it sends the transaction with the old token."""
 
-    def read_index():
+    def read_index() -> int:
         return int(call_etcd(member, "maintenance/status", {}, token)["raftAppliedIndex"])
 
     token = call_etcd(member, "auth/authenticate", LOGIN)["token"]
@@ -111,7 +119,14 @@ def test_go_client_logs_in_again(member, etcdctl):
 
 
 @pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
-def test_patroni_logs_in_again(member, etcdctl, version, addresses, tmp_path, request):
+def test_patroni_logs_in_again(
+    member: RecoveryMember,
+    etcdctl: list[str],
+    version: str,
+    addresses: list[str],
+    tmp_path: Path,
+    request: pytest.FixtureRequest,
+) -> None:
     section = f"etcd3: {{hosts: ['{member.identity.address}:2379'], username: root, password: secret}}\n"
     node = Node(Settings("orders", section, version, FAST_LOOP_SETTINGS), tmp_path / "node", addresses[2])
     request.addfinalizer(node.tear_down)
@@ -128,7 +143,9 @@ def test_patroni_logs_in_again(member, etcdctl, version, addresses, tmp_path, re
     node.wait_for_role("primary")
 
 
-def test_only_intact_data_with_authentication_is_edited(etcd, addresses, tmp_path, request):
+def test_only_intact_data_with_authentication_is_edited(
+    etcd: Path, addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     cluster = RestorableEtcd(etcd, tmp_path, addresses[0])
     request.addfinalizer(cluster.process.kill)
     without_users = cluster.take_snapshot()
@@ -136,7 +153,7 @@ def test_only_intact_data_with_authentication_is_edited(etcd, addresses, tmp_pat
     cluster.run_etcdctl("auth", "enable")
     with_users = cluster.stop()
 
-    def is_edited(name, snapshot, damaged_file=""):
+    def is_edited(name: str, snapshot: bytes, damaged_file: str = "") -> bool:
         file, folder = tmp_path / f"{name}.db", tmp_path / name / "member"
         file.write_bytes(snapshot)
         run(etcd.with_name("etcdutl"), "snapshot", "restore", file, f"--data-dir={folder.parent}")
@@ -145,7 +162,7 @@ def test_only_intact_data_with_authentication_is_edited(etcd, addresses, tmp_pat
                 damaged.seek(40)
                 damaged.write(b"damage")
 
-        def hash_files():
+        def hash_files() -> dict[Path, bytes]:
             return {path: hashlib.sha256(path.read_bytes()).digest() for path in folder.glob("*/*")}
 
         before = hash_files()
