@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from etcd_resize.instance import on_instance
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command
@@ -127,7 +128,8 @@ def test_patroni_logs_in_again(
     tmp_path: Path,
     request: pytest.FixtureRequest,
 ) -> None:
-    section = f"etcd3: {{hosts: ['{member.identity.address}:2379'], username: root, password: secret}}\n"
+    connection = {"hosts": [f"{member.identity.address}:2379"], "use_proxies": True}
+    section = yaml.safe_dump({"etcd3": connection | {"username": "root", "password": "secret"}})
     node = Node(Settings("orders", section, version, FAST_LOOP_SETTINGS), tmp_path / "node", addresses[2])
     request.addfinalizer(node.tear_down)
     node.launch()
