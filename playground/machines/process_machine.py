@@ -157,7 +157,7 @@ class ProcessMachine(SupervisedMachine):
         return True
 
     def terminate(self) -> None:
-        """Shut the machine down permanently: close its listening port, and stop etcd and all its other processes."""
+        """Shut the machine down permanently: close its port, stop all its processes, and delete etcd's data."""
         if self._agent_listener:
             with contextlib.suppress(OSError):
                 self._agent_listener.shutdown(socket.SHUT_RDWR)
@@ -173,6 +173,8 @@ class ProcessMachine(SupervisedMachine):
         with contextlib.suppress(OSError):
             self._notify_socket.shutdown(socket.SHUT_RDWR)
         self._notify_socket.close()
+        self._delete_etcd_data(self._root)
+        (self._root / CONFIG_DIR / "reserve").unlink(missing_ok=True)
 
     def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         """Emulate cloud-init: write the UserData's files, run its boot script, and return whether that succeeded.

@@ -7,6 +7,7 @@ Each machine has a supervisor thread that polls the desired power state in the m
 from __future__ import annotations
 
 import itertools
+import shutil
 import signal
 import subprocess
 import threading
@@ -95,6 +96,15 @@ class SupervisedMachine:
             machines.send_signal(self._get_machine_state(), signal.SIGKILL)
             self._supervisor.join()
         self.update_record(state="terminated", pid=None)
+
+    @staticmethod
+    def _delete_etcd_data(root: Path) -> None:
+        """Delete etcd's data below the root directory of a terminated machine, as EC2 deletes its volume.
+
+        Even an empty member takes over 60 MB, and a test run launches hundreds. The logs stay for debugging.
+        """
+        # The machine may never have had data, or a test may have mounted a disk there.
+        shutil.rmtree(root / "var/lib/etcd", ignore_errors=True)
 
     def update_record(self, **changes: object) -> None:
         """Update fields of the machine's record, and write the record to machine.json."""
@@ -245,9 +255,10 @@ class ContainerMachine(SupervisedMachine):
         super().set_user_data(user_data)
 
     def terminate(self) -> None:
-        """Shut the machine down permanently, and release its address."""
+        """Shut the machine down permanently, release its address, and delete etcd's data."""
         super().terminate()
         self._container.kill_and_detach_from_network()
+        self._delete_etcd_data(self._container.upper_dir)
 
     def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         return conditions.can_boot

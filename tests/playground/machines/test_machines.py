@@ -104,7 +104,9 @@ def test_a_protected_machine_is_not_terminated(cloud: StackClient, stack: str) -
     with pytest.raises(ClientError, match="OperationNotPermitted"):
         cloud.ec2.terminate_instances(InstanceIds=[machine.instance])
     cloud.playground.unprotect_instances(machine.instance)
+    assert list(machine.folder.rglob("*.wal"))
     assert cloud.delete(stack) == "DELETE_COMPLETE"
+    assert not list(machine.folder.rglob("*.wal")), "the data of terminated machines would fill the disk"
     assert list_machine_events(cloud, machine) == [
         "start",
         "protect",
