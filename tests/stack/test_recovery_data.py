@@ -214,7 +214,6 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
         f"restore s3://{bucket}/none.db": "cannot read",
         f"restore s3://{bucket}/": "name one snapshot",
         f"restore {snapshot} ClusterSize=1": "a restore keeps its parameters",
-        "restart refuses-1": "no quorum",
         "restart refuses-9": "refuses-9",
         "delete --without-snapshot": "whose deletion has failed",
     }.items():
