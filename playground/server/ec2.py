@@ -80,6 +80,7 @@ STATE_CODES = {"shutting-down": 32, "stopping": 64}
 """The numeric codes of the states in which an instance remains during the outage of its zone."""
 SERVER_ERROR_CODES = {"InsufficientInstanceCapacity", "InternalError"}
 """The errors that EC2 returns with the HTTP status 500, so that the SDKs retry the request."""
+MAX_USER_DATA_BYTES = 16_384
 INTERNAL_ERROR_MESSAGE = "An internal error has occurred"
 
 
@@ -478,8 +479,9 @@ class Ec2:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
 
         EC2 refuses if the zone has failed or does not offer the instance type, if the vCPU quota would be exceeded,
-        or if the root volume is smaller than the image.
+        if the root volume is smaller than the image, or if the UserData is too large.
         """
+        _decode_user_data(properties.get("UserData", ""))
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
@@ -623,8 +625,8 @@ class Ec2:
 
         `user_data` must be base64-encoded.
         """
+        self._machines.set_user_data(instance["InstanceId"], _decode_user_data(user_data))
         instance["UserData"] = user_data
-        self._machines.set_user_data(instance["InstanceId"], base64.b64decode(user_data))
 
     def describe_instance_attribute(
         self, parameters: Parameters, original_action: Callable[[Parameters], Response]
@@ -820,6 +822,14 @@ def _report_current_states(response: Response) -> Response:
     status, headers, body = response
     pattern = r"(?s)(<instanceId>([^<]+)</instanceId>.*?<currentState>).*?(?=</currentState>)"
     return status, headers, re.sub(pattern, replace_state, body.decode()).encode()
+
+
+def _decode_user_data(encoded: str) -> bytes:
+    """Decode UserData from base64. Raise Ec2Error if it exceeds EC2's limit."""
+    user_data = base64.b64decode(encoded)
+    if len(user_data) > MAX_USER_DATA_BYTES:
+        raise Ec2Error("InvalidParameterValue", f"User data is limited to {MAX_USER_DATA_BYTES} bytes")
+    return user_data
 
 
 def _build_placement(properties: Record, zone: str) -> Placement:

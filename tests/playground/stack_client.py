@@ -8,12 +8,15 @@ from __future__ import annotations
 import base64
 import dataclasses
 import gzip
+import hashlib
 import itertools
 from collections.abc import Iterator
 from typing import Any
 
+import boto3
 import yaml
 
+from etcd_resize.instance.userdata import render_fetcher
 from etcd_resize_cli.templates import TemplateLoader
 from playground.client.account import to_api_parameters
 from playground.client.local import Playground
@@ -22,18 +25,14 @@ from playground.machines.machines import Machine
 from tests.support.containers import render_default_single_member_user_data
 
 TEMPLATE_BUCKET = "templates"
+USER_DATA_BUCKET = "user-data"
 
 SINGLE_MEMBER_TEMPLATE = """
 Parameters:
   Subnet: {Type: String}
   Image: {Type: 'AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>', Default: /aws/service/debian/release/13/latest/arm64}
   Address: {Type: String}
-  UserData0: {Type: String}
-  UserData1: {Type: String}
-  UserData2: {Type: String}
-  UserData3: {Type: String}
-  UserData4: {Type: String}
-  UserData5: {Type: String}
+  UserData: {Type: String}
   Frozen: {Type: String, Default: ''}
   Tag: {Type: String, Default: lonely}
   More: {Type: String, Default: 'no'}
@@ -54,17 +53,16 @@ Resources:
       ImageId: !If [Frozen, !Ref Frozen, !Ref Image]
       NetworkInterfaces: [{DeviceIndex: '0', NetworkInterfaceId: !If [More, !Ref Spare, !Ref Interface]}]
       Tags: [{Key: Name, Value: !Ref Tag}]
-      UserData: !Sub '${UserData0}${UserData1}${UserData2}${UserData3}${UserData4}${UserData5}'
+      UserData: !Ref UserData
 Outputs:
   Address: {Value: !GetAtt Interface.PrimaryPrivateIpAddress}
 """
 """A template with one instance, which runs the only member of a new cluster."""
 
 
-def split_user_data_into_parameters(user_data: bytes) -> dict[str, str]:
-    """Encode the UserData as six parameters of ``SINGLE_MEMBER_TEMPLATE``, because each takes only 4,096 characters."""
-    text = base64.b64encode(user_data).decode()
-    return {f"UserData{part}": text[part * 4096 :][:4096] for part in range(6)}
+def encode_user_data_parameter(user_data: bytes) -> dict[str, str]:
+    """Encode UserData as the parameter of ``SINGLE_MEMBER_TEMPLATE``."""
+    return {"UserData": base64.b64encode(user_data).decode()}
 
 
 @dataclasses.dataclass
@@ -91,11 +89,28 @@ class StackClient:
     def build_single_member_parameters(self) -> dict[str, str]:
         """Build the parameters for a new stack of ``SINGLE_MEMBER_TEMPLATE``, with an unused address."""
         address = f"{self.playground.network}.1.{next(self._host_numbers)}"
+        fetcher = self._upload_user_data(render_default_single_member_user_data(address))
         return {
             "Subnet": self.playground.subnet_ids[0],
             "Address": address,
-            **split_user_data_into_parameters(gzip.compress(render_default_single_member_user_data(address))),
+            **encode_user_data_parameter(gzip.compress(fetcher)),
         }
+
+    def _upload_user_data(self, document: bytes) -> bytes:
+        """Store UserData that is too large for EC2 in S3, and return short UserData that downloads it."""
+        playground = self.playground
+        target = {"Bucket": USER_DATA_BUCKET, "Key": hashlib.sha256(document).hexdigest()}
+        self.s3.create_bucket(Bucket=USER_DATA_BUCKET)
+        self.s3.put_object(Body=document, **target)
+        host = playground.gateway_address if playground.kind == "container" else "127.0.0.1"
+        signer = boto3.client(
+            "s3",
+            region_name=playground.region,
+            endpoint_url=f"https://{host}:{playground.port}",
+            aws_access_key_id="playground",
+            aws_secret_access_key="playground",
+        )
+        return render_fetcher("cloud-init", signer.generate_presigned_url("get_object", target), document)
 
     def wait_for_machine(self) -> Machine:
         """Wait until etcd runs on the only machine, and return that machine.

@@ -14,7 +14,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from playground.machines.machines import Machine
-from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient, split_user_data_into_parameters
+from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient, encode_user_data_parameter
 from tests.support.addresses import PLAYGROUND_NETWORK
 from tests.support.containers import is_member_healthy
 
@@ -131,7 +131,7 @@ def test_changed_user_data_reboots_the_same_machine(
     cloud: StackClient, stack: str, given: dict[str, str]
 ) -> None:
     machine = get_only_machine(cloud)
-    given |= split_user_data_into_parameters(gzip.compress(gzip.decompress(machine.user_data) + b"\n"))
+    given |= encode_user_data_parameter(gzip.compress(gzip.decompress(machine.user_data) + b"\n"))
     assert cloud.update(stack, SINGLE_MEMBER_TEMPLATE, **given) == "UPDATE_COMPLETE"
     updated = get_only_machine(cloud)
     assert (updated.instance, updated.address) == (machine.instance, machine.address)
@@ -193,12 +193,20 @@ def test_a_machine_that_never_boots_starts_no_etcd(cloud: StackClient) -> None:
 
 
 def test_machine_does_not_boot_if_user_data_lacks_the_stack_part(cloud: StackClient) -> None:
-    foreign = split_user_data_into_parameters(b"#cloud-config\npackages: [jq]\n")
+    foreign = encode_user_data_parameter(b"#cloud-config\npackages: [jq]\n")
     cloud.create("strict", SINGLE_MEMBER_TEMPLATE, **cloud.build_single_member_parameters() | foreign)
     machine = get_only_machine(cloud)
     assert machine.state == "never-booted"
     assert "was not written by a stack" in (machine.folder / "etcd.log").read_text()
     assert cloud.delete("strict") == "DELETE_COMPLETE"
+
+
+def test_user_data_over_16_kb_is_refused(cloud: StackClient, given: dict[str, str]) -> None:
+    too_large = encode_user_data_parameter(b"#" * 16_385)["UserData"]
+    template = SINGLE_MEMBER_TEMPLATE.replace("!Ref UserData", too_large)
+    assert cloud.create("large", template, **given) == "ROLLBACK_COMPLETE"
+    assert "User data is limited to 16384 bytes" in cloud.playground.get_failure_reason("large")
+    assert cloud.delete("large") == "DELETE_COMPLETE"
 
 
 def test_machines_are_killed_paused_and_restarted(cloud: StackClient, stack: str) -> None:
