@@ -176,7 +176,9 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     ):
         assert name in report["problems"][-1]
 
-    until_begun = "until grep -q 'swept-Watch.*forgets' printed || ! kill -0 $!; do sleep 0.1; done"
+    until_begun = (
+        "until grep -q 'swept-Watch.*removing the deleted' printed || ! kill -0 $!; do sleep 0.1; done"
+    )
     desk.run_commands(["etcd-resize repair --yes >printed 2>&1 &", until_begun, "kill $! || ! cat printed"])
     wait_until(
         lambda: not playground.get_stack_status(physical_ids["Watch"]).endswith("IN_PROGRESS"),
