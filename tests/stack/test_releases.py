@@ -336,8 +336,10 @@ def test_release_0_6_cannot_command_a_new_instance_but_can_replace_it(
     """The template of 0.6 gets this release's number, because it refuses to be deployed over a higher one."""
     playground, world = release.playground, new_world(release.playground, "return")
     template = release.template.with_name("same-number.yaml")
-    number = f"Release: {tomllib.loads(PYPROJECT.read_text())['project']['version']}"
-    template.write_text(release.template.read_text().replace("Release: 0.6.0", number))
+    document = json.loads(release.template.read_text())
+    number = tomllib.loads(PYPROJECT.read_text())["project"]["version"]
+    document["Resources"]["Settings"]["Properties"]["Release"] = number
+    template.write_text(json.dumps(document))
     world.resize(1)
     with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
         etcd.put("kept", "a")

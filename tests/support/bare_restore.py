@@ -6,6 +6,7 @@ import hashlib
 import shutil
 import subprocess
 from base64 import b64decode
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -65,7 +66,12 @@ class RestorableEtcd:
         database = (self._data / "member/snap/db").read_bytes()
         return database + hashlib.sha256(database).digest()
 
-    def start_from(self, snapshot: bytes, live: tuple[PatroniCluster, ...] = ()) -> LeaseSummary:
+    def start_from(
+        self,
+        snapshot: bytes,
+        live: tuple[PatroniCluster, ...] = (),
+        before_start: Callable[[], None] = lambda: None,
+    ) -> LeaseSummary:
         """Edit a snapshot as a recovery does, and start the stopped etcd from the result as a new cluster."""
 
         def read(offset: int, length: int) -> bytes:
@@ -86,6 +92,7 @@ class RestorableEtcd:
         options += [f"--bump-revision={REVISION_BUMP}", "--mark-compacted"]
         command = [self._binary.with_name("etcdutl"), "snapshot", "restore", edited, *options]
         subprocess.run(command, capture_output=True, check=True)
+        before_start()
         self.process.start()
         wait_until(lambda: is_member_healthy(self.identity.address), "etcd serves")
         return edit.summary

@@ -16,8 +16,12 @@ import yaml
 
 from etcd_resize.instance import on_instance
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command
+from etcd_resize.model.membership import User
+from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.bare_restore import RestorableEtcd
+from tests.support.containers import is_member_healthy
+from tests.support.etcd import require_etcd
 from tests.support.patroni import FAST_LOOP_SETTINGS, PATRONI_VERSION_PARAMS, Node, Settings
 from tests.support.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
 
@@ -145,6 +149,39 @@ def test_patroni_logs_in_again(
     node.wait_for_role("primary")
 
 
+def raise_raft_index(member_folder: Path) -> None:
+    """Run the agent's function on a directory that etcdutl has written."""
+    script = 'is_number() { [ "$1" -ge 0 ]; }; . ./lib/raft_index.sh; raise_raft_index "$0"'
+    subprocess.run(["sh", "-c", script, member_folder], cwd=Path(on_instance.__file__).parent, check=True)
+
+
+def test_edited_data_survives_raft_snapshots_crashes_and_upgrades(
+    addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    binaries = [require_etcd(version) for version in tools.SUPPORTED_ETCD_VERSIONS]
+    cluster = RestorableEtcd(binaries[0], tmp_path, addresses[0])
+    process, folder = cluster.process, tmp_path / "etcd-1.data/member"
+    request.addfinalizer(process.kill)
+    cluster.run_etcdctl("user", "add", "root:secret")
+    cluster.run_etcdctl("auth", "enable")
+    cluster.user = User("root", "secret")
+    cluster.start_from(cluster.stop(), before_start=lambda: raise_raft_index(folder))
+    process._environment["ETCD_SNAPSHOT_COUNT"] = "3"
+    keys = list[str]()
+    for binary in [*binaries, binaries[-1]]:
+        process.kill()
+        process._binary = binary
+        process.start()
+        wait_until(lambda: is_member_healthy(addresses[0]), f"{binary} serves")
+        assert cluster.run_etcdctl("get", "--prefix", "key", "--keys-only").split() == keys
+        for _ in range(3):
+            keys.append(f"key-{len(keys):02}")
+            cluster.run_etcdctl("put", keys[-1], "value")
+    (endpoint,) = json.loads(cluster.run_etcdctl("endpoint", "status", "--write-out=json"))
+    assert endpoint["Status"]["raftIndex"] > REVISION_BUMP
+    assert "saved snapshot" in (tmp_path / "etcd-1.log").read_text()
+
+
 def test_only_intact_data_with_authentication_is_edited(
     etcd: Path, addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -168,8 +205,7 @@ def test_only_intact_data_with_authentication_is_edited(
             return {path: hashlib.sha256(path.read_bytes()).digest() for path in folder.glob("*/*")}
 
         before = hash_files()
-        script = 'is_number() { [ "$1" -ge 0 ]; }; . ./lib/raft_index.sh; raise_raft_index "$0"'
-        subprocess.run(["sh", "-c", script, folder], cwd=Path(on_instance.__file__).parent, check=True)
+        raise_raft_index(folder)
         return hash_files() != before
 
     assert is_edited("intact", with_users)

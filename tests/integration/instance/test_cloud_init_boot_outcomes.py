@@ -59,9 +59,12 @@ def test_each_document_alone_has_the_same_outcome(release: str, net: Network, tm
         | {name: document for name, (document, _) in REJECTED_DOCUMENTS.items()}
         | {"waits": WAITS_FOR_ETCD_DOCUMENT}
     )
-    outcome = boot_outcomes.collect_boot_outcomes(
-        {name: text.encode() for name, text in documents.items()}, tmp_path, net, release
-    )
+    # Plain text is accepted only as a part, because a whole document without a header is probably a mistake.
+    encoded = {
+        name: text.encode() if text.startswith("#") else combine_documents("#!/bin/sh\n", text)
+        for name, text in documents.items()
+    }
+    outcome = boot_outcomes.collect_boot_outcomes(encoded, tmp_path, net, release)
     assert (
         "waits for etcd (etcdctl endpoint health), which starts when the scripts have ended"
         in outcome.pop("waits")[0]
