@@ -333,7 +333,8 @@ def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> No
     refused = json.dumps({"match": "/kept/snapshots/", "do": "refuse", "seconds": 0})
     with world.inject_fault("kept/calls", refused):
         assert world.try_delete() == "DELETE_FAILED"
-    assert "Snapshot saved" in desk.run_commands(SAVE_SNAPSHOT_COMMANDS)
+    use_address = f"export ETCDCTL_ENDPOINTS=https://{world.machines[0].address}:2379"
+    assert "Snapshot saved" in desk.run_commands([use_address, *SAVE_SNAPSHOT_COMMANDS])
     (without,) = PAGE[FAILED_DELETION_SECTION]
     desk.run_commands(without, answers="kept\n")
     assert (world.machines, world.exists) == ([], False)
