@@ -147,8 +147,18 @@ def test_members_on_flatcar_boot_from_an_ignition_document(
     playground.delete_s3_endpoint()  # The example creates the endpoint.
     (flatcar,) = PAGE["Flatcar"]
     image = "ami-0fedcba9876543210"
-    clients = f"ClientCidr={playground.network}.0.0/16"
-    desk.deploy(flatcar, {**SINGLE_MEMBER, "ClientCidr=10.0.0.0/16": clients, "ami-0123456789abcdef0": image})
+    subnets = playground.nat_subnet_ids  # The page requires a NAT gateway.
+    route_table = next(
+        table["RouteTableId"]
+        for table in playground.client("ec2").describe_route_tables()["RouteTables"]
+        if any(association.get("SubnetId") in subnets for association in table["Associations"])
+    )
+    network = {
+        "subnet-0aaaaaaaaaaaaaaaa,subnet-0bbbbbbbbbbbbbbbb,subnet-0cccccccccccccccc": ",".join(subnets),
+        "rtb-0123456789abcdef0": route_table,
+        "ClientCidr=10.0.0.0/16": f"ClientCidr={playground.network}.0.0/16",
+    }
+    desk.deploy(flatcar, {**SINGLE_MEMBER, **network, "ami-0123456789abcdef0": image})
     outputs = playground.get_outputs("flatcar")
     desk.run_commands([outputs["ClientBundleCommand"]])
     assert list_started_members(desk, world, TLS_OPTIONS) == ["etcd-1"]
