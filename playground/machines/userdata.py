@@ -81,7 +81,7 @@ def _parse_ignition(document: dict[str, Any]) -> tuple[dict[str, str], str]:
 
     The files include the systemd units and their drop-ins, and are keyed by path.
     """
-    if merged := _get_ignition_config(document).get("merge"):  # Releases before 0.5 use Ignition's merge.
+    if merged := _get_ignition_config(document).get("merge"):  # The stack's own part is merged last.
         _, _, encoded = merged[-1]["source"].partition(",")
         document = json.loads(gzip.decompress(base64.b64decode(encoded)))
     files = {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import gzip
 import ipaddress
 import json
 import ssl
@@ -172,6 +174,8 @@ def test_members_on_flatcar_boot_from_an_ignition_document(
     assert download
     trusted = ssl.create_default_context(cafile=playground.environment["AWS_CA_BUNDLE"])
     with urllib.request.urlopen(download[0], context=trusted) as document:  # noqa: S310 - it is https
-        units = json.load(document)["systemd"]["units"]
+        users_part, _ = json.load(document)["ignition"]["config"]["merge"]
+    packed = base64.b64decode(users_part["source"].partition(",")[2])
+    units = json.loads(gzip.decompress(packed))["systemd"]["units"]
     masked = sorted(unit["name"] for unit in units if unit.get("mask"))
     assert masked == ["locksmithd.service", "update-engine.service"]
