@@ -50,7 +50,8 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
         for name in ("Cluster", "SharedEndpoint", "NetworkDefaults", "VpcGuard")
         if name in resources_of_both[0]
     }
-    assert shared == custom_resources, "only custom resources"
+    user_data_parts = {"part-1", "part-2"}
+    assert shared == custom_resources | user_data_parts, "only custom resources"
     for stack, resources in zip(two, resources_of_both, strict=True):
         report = fetch_health_report(stack)
         endpoints = {member["name"]: member["endpoint"] for member in report["members"]}

@@ -63,8 +63,9 @@ def test_large_user_data_is_fetched_from_the_bucket_and_archive_checksum_is_veri
     before = world.fingerprint_machines()
     refused = world.deploy(2, EtcdVersion=f"{version}#sha256={WRONG_CHECKSUM}")
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
-    assert refused.reason.startswith("large-2 could not install etcd: https://github.com/")
-    assert ": its sha256 is " in refused.reason
+    # The function mirrors the archive, so it notices this before an instance is launched.
+    assert refused.reason.startswith("cannot download etcd from https://github.com/")
+    assert "(its sha256 is " in refused.reason
     assert world.list_member_names() == ["large-1"]
     world.resize(2, EtcdVersion=playground_containers.format_etcd_version_parameter(version))
     world.wait_for_healthy_voters(2)
