@@ -65,6 +65,8 @@ def decode_document(data: bytes) -> bytes:
     if _DESCRIBE_ATTRIBUTE_PATTERN.match(data):
         raise ValueError("is the output of describe-instance-attribute: pass only its UserData.Value")
     if len(data) > MAX_DOCUMENT_BYTES:
+        if SCRIPT_MARKER.encode() in data:  # The stack's own part alone exceeds the limit.
+            raise ValueError(GENERATED_DOCUMENT_MESSAGE.removeprefix("BaseUserData "))
         raise ValueError(f"must have at most {MAX_DOCUMENT_BYTES} bytes when it is unpacked")
     if data.startswith(_WIDE_BOMS) or b"\0" in data[:4]:
         raise ValueError(
