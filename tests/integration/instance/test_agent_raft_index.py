@@ -183,7 +183,11 @@ def test_edited_data_survives_raft_snapshots_crashes_and_upgrades(
 
 
 def test_only_intact_data_with_authentication_is_edited(
-    etcd: Path, addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
+    etcd: Path,
+    addresses: list[str],
+    tmp_path: Path,
+    request: pytest.FixtureRequest,
+    capfd: pytest.CaptureFixture[str],
 ) -> None:
     cluster = RestorableEtcd(etcd, tmp_path, addresses[0])
     request.addfinalizer(cluster.process.kill)
@@ -210,5 +214,8 @@ def test_only_intact_data_with_authentication_is_edited(
 
     assert is_edited("intact", with_users)
     assert not is_edited("without-users", without_users)
+    assert "not raised" not in capfd.readouterr().out
     assert not is_edited("unknown-log", with_users, "wal/*.wal")
+    assert "not raised, because the write-ahead log is not as expected" in capfd.readouterr().out
     assert not is_edited("unknown-snapshot", with_users, "snap/*.snap")
+    assert "not raised, because the raft snapshot is not as expected" in capfd.readouterr().out

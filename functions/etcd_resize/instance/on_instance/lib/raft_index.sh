@@ -108,14 +108,22 @@ is_authentication_enabled() {
 # Data without authentication, and files that are not as expected, stay unchanged. The function fails only if a write
 # fails. The caller must then discard the directory, because its files disagree.
 raise_raft_index() {
-    local DATABASE_FILE="${1:?}/snap/db" wal="$1/$FIRST_WAL_FILE" index index_position raft_snapshot
+    local DATABASE_FILE="${1:?}/snap/db" wal="$1/$FIRST_WAL_FILE" index index_position raft_snapshot unexpected_file=""
     is_authentication_enabled || return 0
     index=$(($(read_database_revision) * INDEXES_PER_REVISION))
-    [ "$index" -gt "$RESTORED_INDEX" ] || return 0
-    index_position=$(locate_value meta consistent_index) || return 0
-    [ "$(read_big_endian_uint64 "$index_position")" = "$RESTORED_INDEX" ] || return 0
-    raft_snapshot=$(build_raft_snapshot "$(get_raft_snapshot_path "$1" "$RESTORED_INDEX")" "$index") || return 0
-    read_wal "$wal" || return 0
+    if ! [ "$index" -gt "$RESTORED_INDEX" ] ||
+        ! index_position=$(locate_value meta consistent_index) ||
+        [ "$(read_big_endian_uint64 "$index_position")" != "$RESTORED_INDEX" ]; then
+        unexpected_file=database
+    elif ! raft_snapshot=$(build_raft_snapshot "$(get_raft_snapshot_path "$1" "$RESTORED_INDEX")" "$index"); then
+        unexpected_file="raft snapshot"
+    elif ! read_wal "$wal"; then
+        unexpected_file="write-ahead log"
+    fi
+    if [ -n "$unexpected_file" ]; then
+        echo "The raft index is not raised, because the $unexpected_file is not as expected. Restart clients that use a password."
+        return 0
+    fi
 
     snapshot_record="$snapshot_record $(encode_number_field "$SNAPSHOT_RECORD_INDEX_FIELD" "$index")"
     hard_state="$hard_state $(encode_number_field "$HARD_STATE_COMMIT_FIELD" "$index")"
