@@ -28,9 +28,10 @@ from etcd_resize.errors import InvalidRequest, quote_value
 
 MAX_DOCUMENT_BYTES = 65_536
 """The maximum size after decompression. It is four times EC2's limit, and small enough to be parsed within a second."""
-GENERATED_DOCUMENT_MESSAGE = (
-    "BaseUserData is the UserData of an instance that a stack made: pass your own document instead"
+_GENERATED_DOCUMENT_PROBLEM = (
+    "is the UserData of an instance that a stack made: pass your own document instead"
 )
+GENERATED_DOCUMENT_MESSAGE = f"BaseUserData {_GENERATED_DOCUMENT_PROBLEM}"
 """The error message, in every dialect, for a document that already contains the stack's own units."""
 _GZIP_MAGIC = b"\x1f\x8b"
 _WIDE_BOMS = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -65,8 +66,9 @@ def decode_document(data: bytes) -> bytes:
     if _DESCRIBE_ATTRIBUTE_PATTERN.match(data):
         raise ValueError("is the output of describe-instance-attribute: pass only its UserData.Value")
     if len(data) > MAX_DOCUMENT_BYTES:
-        if SCRIPT_MARKER.encode() in data:  # The stack's own part alone exceeds the limit.
-            raise ValueError(GENERATED_DOCUMENT_MESSAGE.removeprefix("BaseUserData "))
+        # The stack's own part alone exceeds the limit, so the validators would never see it.
+        if _GENERATED_PATTERN.search(data[:MAX_DOCUMENT_BYTES].decode(errors="replace")):
+            raise ValueError(_GENERATED_DOCUMENT_PROBLEM)
         raise ValueError(f"must have at most {MAX_DOCUMENT_BYTES} bytes when it is unpacked")
     if data.startswith(_WIDE_BOMS) or b"\0" in data[:4]:
         raise ValueError(
