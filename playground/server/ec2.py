@@ -419,6 +419,7 @@ class Ec2:
 
         Raise Ec2Error if EC2 would reject the launch. Raise Failed if a test has injected a launch failure.
         """
+        user_data = _decode_user_data(properties.get("UserData", ""))
         interface = self._get_or_create_interface(properties)
         with limits.launch_lock:
             self._refuse_launch(properties, interface["AvailabilityZone"])
@@ -454,7 +455,7 @@ class Ec2:
                 instance=instance_id,
                 address=instance["PrivateIpAddress"],
                 image=instance["ImageId"],
-                user_data=base64.b64decode(properties.get("UserData", "")),
+                user_data=user_data,
                 name=placement.name,
                 reachability=routing.get_s3_and_internet_reachability(
                     [interface["SubnetId"]], public=interface["_public"]
@@ -479,9 +480,8 @@ class Ec2:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
 
         EC2 refuses if the zone has failed or does not offer the instance type, if the vCPU quota would be exceeded,
-        if the root volume is smaller than the image, or if the UserData is too large.
+        or if the root volume is smaller than the image.
         """
-        _decode_user_data(properties.get("UserData", ""))
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
