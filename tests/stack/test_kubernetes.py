@@ -42,7 +42,8 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 (KUBEADM_CONFIG,) = read_code_samples("docs/kubernetes.md", "yaml")
 (ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Configure kubeadm"]
 (RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Change the certificate authority"]
-MEMBER_DISK_BYTES = 2 * 1024**3
+MEMBER_DISK_BYTES = 4 * 1024**3
+"""Room for a database of 1 GB, its write-ahead log, and the copy that a defragmentation writes."""
 LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
 """etcd's errors for a write that it drops while the leadership moves."""
 
@@ -286,6 +287,6 @@ def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_ca_rotation(
 
 @pytest.mark.long
 def test_short_leases_outlast_the_defragmentation_of_a_large_database(cluster: KubernetesStack) -> None:
-    cluster.create()
+    cluster.create(own_disks=True)
     with cluster.add_ballast(1000):
         cluster.defragment()
