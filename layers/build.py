@@ -27,6 +27,7 @@ LAYERS = {
 """The lock file and the platform of each layer. All other resources are functions, which share the same code."""
 UNUSED_FILE_GLOBS = ("tests", "__pycache__", "*.pyi", "*.pyx", "*.pxd")
 """The files in the packages that are never imported."""
+SYSTEM_CERTIFICATES_FILE = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
 class BuildError(Exception):
@@ -55,6 +56,19 @@ def find_uv() -> str:
     return path
 
 
+def _build_uv_environment() -> dict[str, str]:
+    """Return the environment variables for uv.
+
+    uv is told to use the system's certificates, so that it also trusts the CA of a corporate proxy. The Makefile does
+    the same, but `pip install` and `sam build` do not run through it.
+    """
+    # When pip builds a wheel, PYTHONPATH contains packages that these builds must not use.
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    if SYSTEM_CERTIFICATES_FILE.exists():
+        environment.setdefault("UV_SYSTEM_CERTS", "1")
+    return environment
+
+
 def _install_packages(lock_name: str, platform: str, target: Path) -> None:
     """Install the packages of a lock file into a folder, for Lambda's platform and Python version."""
     process = subprocess.run(
@@ -65,8 +79,7 @@ def _install_packages(lock_name: str, platform: str, target: Path) -> None:
             *("--target", str(target), "--python", sys.executable),
             *("--python-platform", platform, "--python-version", LAMBDA_PYTHON_VERSION),
         ],
-        # When pip builds a wheel, PYTHONPATH contains packages that these builds must not use.
-        env={name: value for name, value in os.environ.items() if name != "PYTHONPATH"},
+        env=_build_uv_environment(),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -76,8 +89,8 @@ def _install_packages(lock_name: str, platform: str, target: Path) -> None:
     if process.returncode:
         raise BuildError(
             f"{process.stdout.strip()}\n\nuv could not fetch the packages for Lambda, and says why above. If it did not"
-            " reach PyPI, check the network. uv does not read the settings of pip: for a proxy, set HTTPS_PROXY, and"
-            " for a mirror UV_DEFAULT_INDEX."
+            " reach PyPI, check the network. uv does not read the settings of pip: set HTTPS_PROXY for a proxy,"
+            " UV_DEFAULT_INDEX for a mirror, and SSL_CERT_FILE for a private certificate authority."
         )
 
 

@@ -32,6 +32,31 @@ def test_network_failure_includes_uv_output_and_proxy_settings(
         build.build_resource("PackagesArm64", tmp_path / "built")
 
 
+@pytest.mark.parametrize(
+    ("has_certificates", "chosen", "expected"), [(True, None, "1"), (True, "0", "0"), (False, None, "unset")]
+)
+def test_uv_trusts_the_system_certificates_unless_the_user_objects(
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    *,
+    has_certificates: bool,
+    chosen: str | None,
+    expected: str,
+) -> None:
+    uv, certificates = tmp_path / "uv", tmp_path / "certificates.crt"
+    uv.write_text('#!/bin/sh\necho "${UV_SYSTEM_CERTS-unset}" >"$0.setting"\n', encoding="utf-8")
+    uv.chmod(0o700)
+    monkeypatch.setenv("UV", str(uv))
+    monkeypatch.setattr(build, "SYSTEM_CERTIFICATES_FILE", certificates)
+    if has_certificates:
+        certificates.touch()
+    monkeypatch.delenv("UV_SYSTEM_CERTS", raising=False)
+    if chosen:
+        monkeypatch.setenv("UV_SYSTEM_CERTS", chosen)
+    build.build_resource("PackagesArm64", tmp_path / "built")
+    assert (tmp_path / "uv.setting").read_text(encoding="utf-8").strip() == expected
+
+
 def test_build_works_with_spaces_in_checkout_path(tmp_path: Path) -> None:
     folder = tmp_path / "a clone/layers"
     folder.mkdir(parents=True)
