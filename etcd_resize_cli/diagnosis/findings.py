@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem, ProblemKind
+from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
 from etcd_resize.model.membership import compute_quorum_size
@@ -21,7 +21,15 @@ from etcd_resize.model.specs import ETCD_DEFAULTS, TERMINATED
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli.diagnosis import member_causes
-from etcd_resize_cli.diagnosis.report_problems import parse_peer_links, parse_report_problems
+from etcd_resize_cli.diagnosis.report_problems import (
+    list_affected_members,
+    parse_report_problems,
+)
+from etcd_resize_cli.diagnosis.slow_members import (
+    find_followers_waiting_for_leader,
+    find_slow_leader_id,
+    find_slow_members,
+)
 
 HealthReport = Mapping[str, Any]
 """The JSON response of the health function. A response without the key ``state`` contains no report."""
@@ -37,8 +45,6 @@ PROBLEMS_BY_STACK_STATUS = {
     **dict.fromkeys(("CREATE_FAILED", "DELETE_FAILED"), _INCOMPLETE_STACK_PROBLEM),
 }
 """The problem that each failed stack status implies, with the command that fixes it."""
-SLOW_READ_SECONDS = 0.5
-"""A read normally takes milliseconds. A member with a slow volume takes longer, because it must apply writes first."""
 RECENT_RESTART_RANGE_SECONDS = (240.0, 3600.0)
 """If a member is down although its instance was restarted within this range of time ago, another restart will not
 help."""
@@ -140,19 +146,6 @@ class Situation:
         }
 
 
-def list_affected_members(report: HealthReport, kind: ProblemKind) -> list[str]:
-    """Return the members that have a problem or a warning of this kind in the health report.
-
-    The list has one entry for each problem, which is the member's ID or name. The entry is an empty string for a
-    problem that concerns no particular member.
-    """
-    return [
-        problem.member
-        for problem in parse_report_problems(report, "problems", "warnings")
-        if problem.kind == kind
-    ]
-
-
 def get_member_address(member: Mapping[str, Any]) -> str:
     """Return the host part of the endpoint of a member in the report."""
     return urlsplit(member["endpoint"]).hostname or str(member["endpoint"])
@@ -245,37 +238,6 @@ def choose_next_command(problems: Iterable[Problem], options: str = "") -> str:
     return re.sub(r"(?:^|(?<=&& ))etcd-resize ", f"etcd-resize {options} ", command) if options else command
 
 
-def find_slow_leader_id(report: HealthReport) -> str:
-    """Return the member ID of the leader if it is too slow to serve clients, or else an empty string.
-
-    A leader counts as too slow if a majority has elected it, but the cluster still serves no reads.
-    """
-    links = parse_peer_links(report)
-    if report.get("state") != "unavailable" or (links and not links.can_form_quorum()):
-        return ""  # Members can still name a leader for a moment after they have lost it.
-    return str(report.get("elected", ""))
-
-
-def find_slow_members(report: HealthReport) -> list[Mapping[str, Any]]:
-    """Return the members that respond too slowly although the cluster has a quorum.
-
-    If the leader is slow, return only the leader, because every read on another member waits for the leader too.
-    """
-    timed_out_ids, evidence = list_affected_members(report, "slow"), report.get("evidence", {})
-    slow = [
-        member
-        for member in report.get("members", ())
-        if member["version"]
-        # A member that no longer responds has exited after it was probed.
-        and evidence.get(member["name"], {}).get("responding", True)
-        and (
-            member["id"] in timed_out_ids
-            or (member["healthy"] and (member["read_seconds"] or 0) > SLOW_READ_SECONDS)
-        )
-    ]
-    return ([member for member in slow if member["leader"]] or slow) if report.get("has_quorum") else []
-
-
 def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
     """Yield the problems of an unfinished recovery, a leader that is too slow, or a lost quorum."""
     if situation.report.get("recovering"):
@@ -320,7 +282,8 @@ def _explain_why_repair_should_wait(situation: Situation) -> str:
 def _diagnose_causes(situation: Situation) -> Iterator[Problem]:
     """Yield the broken links between members, and the reason why each unhealthy member is down.
 
-    A member is left out if another problem gives the reason: its instance does not run, or it is slow or cut off.
+    A member is left out if another problem gives the reason: its instance does not run, it is slow or cut off, or it
+    waits for the leader.
     """
     yield from (
         problem
@@ -334,6 +297,7 @@ def _diagnose_causes(situation: Situation) -> Iterator[Problem]:
             if instance.state in STOPPED_STATES | TERMINATED_STATES
         ),
         *(member["name"] for member in find_slow_members(situation.report)),
+        *(member["name"] for member in find_followers_waiting_for_leader(situation.report)),
     }
     # While the stack changes, members start and stop without any fault.
     hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
@@ -621,7 +585,8 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
     ``lost=False``, include only the other members that are down. A member whose instance was just stopped counts as
     down, even if it still responds.
     """
-    reasons, slow = {}, find_slow_members(situation.report)
+    reasons = {}
+    slow = [*find_slow_members(situation.report), *find_followers_waiting_for_leader(situation.report)]
     causes = member_causes.parse_causes(situation.report)
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
     for member in _list_own_members_that_should_stay(situation):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from etcd_resize.errors import Problem
+from etcd_resize.errors import Problem, ProblemKind
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.links import PeerLinks
 from etcd_resize_cli.compatibility.legacy_report import parse_legacy_problems
@@ -16,6 +16,19 @@ def parse_report_problems(report: Mapping[str, Any], *sections: str) -> list[Pro
     if "findings" not in report:
         return parse_legacy_problems(report, *sections)
     return [from_dict(Problem, value) for section in sections for value in report["findings"][section]]
+
+
+def list_affected_members(report: Mapping[str, Any], kind: ProblemKind) -> list[str]:
+    """Return the members that have a problem or a warning of this kind in the health report.
+
+    The list has one entry for each problem, which is the member's ID or name. The entry is an empty string for a
+    problem that concerns no particular member.
+    """
+    return [
+        problem.member
+        for problem in parse_report_problems(report, "problems", "warnings")
+        if problem.kind == kind
+    ]
 
 
 def parse_peer_links(report: Mapping[str, Any]) -> PeerLinks | None:

@@ -13,7 +13,7 @@ from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failure
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.diagnosis import findings, members, summary
+from etcd_resize_cli.diagnosis import findings, members, slow_members, summary
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError
@@ -90,7 +90,9 @@ def observe_cluster(
         """Fetch the health report, and return whether the last two reports show no slow member."""
         nonlocal health
         health = fetch_health_report(account, stack)
-        poll_results.append(not (findings.find_slow_leader_id(health) or findings.find_slow_members(health)))
+        poll_results.append(
+            not (slow_members.find_slow_leader_id(health) or slow_members.find_slow_members(health))
+        )
         return all(poll_results[-2:])  # A member with a slow volume sometimes responds quickly.
 
     with ThreadPoolExecutor() as pool:

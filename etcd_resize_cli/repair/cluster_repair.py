@@ -19,8 +19,9 @@ from etcd_resize_cli.cloud import image_parameter
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
-from etcd_resize_cli.diagnosis import findings, members
+from etcd_resize_cli.diagnosis import findings, members, slow_members
 from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.prompt import confirm_with_stack_name
@@ -49,7 +50,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
-    if leader := findings.find_slow_leader_id(situation.report):
+    if leader := slow_members.find_slow_leader_id(situation.report):
         yield Repair(
             f"move the leadership away from {leader}, which is too slow",
             partial(_move_leadership_away, account, stack, leader),
@@ -61,7 +62,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
             f"delete the instances that a rollback has left without a member: {names}",
             partial(_delete_orphaned_instances_and_their_stacks, account, stack, ids),
         )
-    if findings.list_affected_members(situation.report, "revocation"):
+    if list_affected_members(situation.report, "revocation"):
         yield Repair(
             "send the revocation list again",
             lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
@@ -77,21 +78,21 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         for member in findings.find_removable_foreign_members(situation)
     }
     removal_reasons |= dict.fromkeys(
-        filter(None, findings.list_affected_members(situation.report, "corrupt")), "its data differ"
+        filter(None, list_affected_members(situation.report, "corrupt")), "its data differ"
     )
     for member_id, reason in removal_reasons.items():
         yield Repair(
             f"remove the member {member_id}, because {reason}",
             partial(_remove_member_and_disarm_corrupt_alarm, account, stack, member_id),
         )
-    if findings.list_affected_members(
-        situation.report, "no-space"
-    ) and findings.can_defragment_free_enough_space(situation.report):
+    if list_affected_members(situation.report, "no-space") and findings.can_defragment_free_enough_space(
+        situation.report
+    ):
         yield Repair(
             "defragment the databases one after the other, and disarm the alarm NOSPACE",
             lambda: invoke_function(account, stack, "upkeep", {"action": "defragment"}),
         )
-    if findings.list_affected_members(situation.report, "certificate"):
+    if list_affected_members(situation.report, "certificate"):
         yield Repair(
             "renew the certificates",
             lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),

@@ -39,6 +39,7 @@ from etcd_resize.planning.recovery_sources import (
 )
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
+from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.operations import StackOperations
@@ -369,7 +370,7 @@ class Recovery:
             failed = self._restart_instances(silent)
             instances = [instance for instance in instances if instance not in failed]
             # A member that was down during a revocation accepts the revoked client until it has the list.
-            if findings.list_affected_members(health, "revocation"):
+            if list_affected_members(health, "revocation"):
                 operations.resend_revocation_list()
         voters = len(health["members"]) or health["wanted"] - len(left_behind)
         quorum_size = compute_quorum_size(voters)

@@ -22,6 +22,7 @@ from etcd_resize.model.recovery_preview import LEASES_AUTO
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
 from etcd_resize_cli.diagnosis import findings, summary
 from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.operations import StackOperations
@@ -43,7 +44,7 @@ class RepairOutcome:
     def is_complete(self) -> bool:
         """Return whether the cluster is healthy, and every revocation has taken effect."""
         report = self.situation.report if self.situation else {}
-        return summary.is_cluster_healthy(report) and not findings.list_affected_members(report, "revocation")
+        return summary.is_cluster_healthy(report) and not list_affected_members(report, "revocation")
 
 
 class RepairWorkflow:
@@ -158,7 +159,7 @@ class RepairWorkflow:
             for member in situation.members
             if situation.is_own_member(member) and not member["healthy"]
         }
-        removed = findings.list_affected_members(situation.report, "stray")
+        removed = list_affected_members(situation.report, "stray")
         names = ", ".join(sorted({*unhealthy, *removed} - {"", *deleted}))
         if names:
             self._operations.print_and_confirm(

@@ -23,9 +23,9 @@ from etcd_resize_cli.diagnosis.findings import (
     Situation,
     find_orphaned_instances,
     get_member_address,
-    list_affected_members,
 )
 from etcd_resize_cli.diagnosis.member_causes import find_type_with_twice_the_memory
+from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.zones.placement import Layout, find_critical_zone, parse_member_number
 
 EVIDENCE_LIFETIME_SECONDS = 3600.0
