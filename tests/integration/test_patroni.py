@@ -32,6 +32,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/patroni.md")[
     "Move a Patroni cluster to this etcd"
 ]
+PAUSED_LISTING_TEXT = "Maintenance mode: on"
+"""The line that the page tells users to wait for. Patroni writes its configuration one loop after it takes the lock."""
 FAILSAFE_LOG_MESSAGE = "continue to run as a leader because failsafe mode is enabled"
 
 
@@ -181,11 +183,12 @@ def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(
     after = replace(before, etcd=f"{shared}namespace: /shop/\n")
     primary.run_commands(PAUSE_COMMANDS)
     for node, role in ((primary, "primary"), (replica, "replica")):
+        node.wait_until_pause_is_saved()
         node.write_configuration(after)
         node.stop()
         node.launch()
         node.wait_for_role(role)
-        assert "Leader" in node.run_commands(["patronictl list"])
+        assert "Leader" in node.wait_for_listing(PAUSED_LISTING_TEXT)
     primary.run_commands(RESUME_COMMANDS)
     previous_etcd.kill()
     replica.wait_for_role("sync")

@@ -216,6 +216,29 @@ class Node:
         """Wait until Patroni's REST API confirms the role."""
         wait_until(lambda: self.has_role(role), f"the role {role}, see {self._folder / 'log'}", timeout=120)
 
+    def wait_for_listing(self, text: str) -> str:
+        """Wait until the output of ``patronictl list`` contains the text, and return that output."""
+        listing = ""
+
+        def is_listed() -> bool:
+            nonlocal listing
+            listing = self.run_commands(["patronictl list"])
+            return text in listing
+
+        wait_until(is_listed, f"{text}, see {self._folder / 'log'}", interval=SLOW_POLL_INTERVAL_SECONDS)
+        return listing
+
+    def wait_until_pause_is_saved(self) -> None:
+        """Wait until the pause flag is in the file from which a restarted Patroni fills an empty etcd.
+
+        Patroni saves this file a moment after it has confirmed the pause.
+        """
+        path = self._folder / "data" / "patroni.dynamic.json"
+        wait_until(
+            lambda: path.exists() and json.loads(path.read_text(encoding="utf-8")).get("pause"),
+            f"the pause flag in {path}",
+        )
+
     def run_query(self, query: str) -> str:
         """Run an SQL query, and return its output."""
         command = [*self._build_psql_command(), "--command", query]
