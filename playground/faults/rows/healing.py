@@ -156,10 +156,8 @@ def check_no_healing_with_two_dead(world: FaultWorld, _: ResponseMailbox) -> Non
         _terminate_member_instance(world, 4)
         _advance_clock_with_health_checks(world, HEAL_AFTER_MINUTES * 60)
         for _poll in range(3):
-            world.expect(
-                "must be healthy before" in _invoke_health_check_for_healing_status(world),
-                f"the function did not wait: {_invoke_health_check_for_healing_status(world)}",
-            )
+            response = _invoke_health_check_for_healing_status(world)
+            world.expect("must be healthy before" in response, f"the function did not wait: {response}")
         world.expect_stack_status(UPDATE_COMPLETE)
         world.deploy(5, **world.build_replacement_parameters(2, 4))
         world.expect_stack_status(UPDATE_COMPLETE)
@@ -183,10 +181,8 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
         world.wait_for_stack_operation()
         world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         for _poll in range(3):
-            world.expect(
-                "until an update succeeds" in _invoke_health_check_for_healing_status(world),
-                f"the function did not wait: {_invoke_health_check_for_healing_status(world)}",
-            )
+            response = _invoke_health_check_for_healing_status(world)
+            world.expect("until an update succeeds" in response, f"the function did not wait: {response}")
         world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.remove_control_files("never-boot")
         world.deploy(3, **world.build_replacement_parameters(3))
