@@ -139,6 +139,6 @@ rm -f "$STOPPED_JOIN_FILE"
 # data.sh cannot write this file before the start, because it may run as etcd's user.
 write_file "$JOINED_FILE" 0
 mv "$RESTORING_JOIN_FILE" "$JOIN_FILE" && sync && rm -f "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
-restart_etcd_without_waiting
 # The output of a successful restore can contain warnings, so it goes to the journal.
 printf '%s\n' "$output"
+restart_etcd_without_waiting
