@@ -21,12 +21,10 @@ from etcd_resize.model.specs import ETCD_DEFAULTS, TERMINATED
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli.diagnosis import member_causes
-from etcd_resize_cli.diagnosis.report_problems import (
-    list_affected_members,
-    parse_report_problems,
-)
+from etcd_resize_cli.diagnosis.report_problems import list_affected_members, parse_report_problems
 from etcd_resize_cli.diagnosis.slow_members import (
-    find_followers_waiting_for_leader,
+    find_delayed_members,
+    find_followers_with_unexplained_delay,
     find_slow_leader_id,
     find_slow_members,
 )
@@ -179,6 +177,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         _diagnose_version_mismatch,
         _diagnose_members_to_replace_or_remove,
         _diagnose_slow_members,
+        _diagnose_unexplained_delay,
         _diagnose_remaining_problems,
         _diagnose_orphaned_instances,
     )
@@ -296,8 +295,7 @@ def _diagnose_causes(situation: Situation) -> Iterator[Problem]:
             for instance in situation.instances
             if instance.state in STOPPED_STATES | TERMINATED_STATES
         ),
-        *(member["name"] for member in find_slow_members(situation.report)),
-        *(member["name"] for member in find_followers_waiting_for_leader(situation.report)),
+        *(member["name"] for member in find_delayed_members(situation.report)),
     }
     # While the stack changes, members start and stop without any fault.
     hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
@@ -586,7 +584,7 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
     down, even if it still responds.
     """
     reasons = {}
-    slow = [*find_slow_members(situation.report), *find_followers_waiting_for_leader(situation.report)]
+    delayed = find_delayed_members(situation.report)
     causes = member_causes.parse_causes(situation.report)
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
     for member in _list_own_members_that_should_stay(situation):
@@ -601,7 +599,7 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
         state, restarted = (instance.state, instance.seconds_since_restart) if instance else ("", max_seconds)
         is_joining = situation.is_changing and member["learner"]
         is_down = state in STOPPED_STATES | TERMINATED_STATES or not (
-            member["healthy"] or is_joining or member in slow
+            member["healthy"] or is_joining or member in delayed
         )
         cause = causes.get(member["name"])
         is_lost = (
@@ -730,6 +728,19 @@ def _diagnose_slow_members(situation: Situation) -> Iterator[Problem]:
         cause, remedy = member_causes.describe_slowness(situation.report, member["name"])
         text = f"{format_member_label(member)} responds too slowly, {cause}"
         yield Problem("slow", text, remedy, f"etcd-resize replace {names}" if names else "")
+
+
+def _diagnose_unexplained_delay(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem without a command if it is unknown whether the followers or the leader are too slow."""
+    if followers := find_followers_with_unexplained_delay(situation.report):
+        names = ", ".join(sorted(map(format_member_label, followers)))
+        leader = next(format_member_label(member) for member in situation.members if member["leader"])
+        yield Problem(
+            "slow",
+            f"requests to {names} take too long, and the cause is unknown. Every request involves the leader"
+            f" {leader}, and nothing shows whether its volume is slow",
+            f"run etcd-resize status again in a minute, and look for slow fsyncs with etcd-resize logs {leader}",
+        )
 
 
 DIAGNOSED_KINDS = {

@@ -91,7 +91,7 @@ def observe_cluster(
         nonlocal health
         health = fetch_health_report(account, stack)
         poll_results.append(
-            not (slow_members.find_slow_leader_id(health) or slow_members.find_slow_members(health))
+            not (slow_members.find_slow_leader_id(health) or slow_members.find_delayed_members(health))
         )
         return all(poll_results[-2:])  # A member with a slow volume sometimes responds quickly.
 

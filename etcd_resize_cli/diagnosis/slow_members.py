@@ -27,35 +27,85 @@ def find_slow_leader_id(report: Mapping[str, Any]) -> str:
 
 
 def find_slow_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """Return the members that are too slow although the cluster has a quorum.
+    """Return the members that are too slow themselves although the cluster has a quorum.
 
-    Followers that wait for the leader are left out. If there are any, a leader with a slow volume counts as slow even
-    if its own read was fast.
+    Followers that wait for the leader, or that may be waiting for it, are left out. If some are known to wait, a
+    leader with a slow volume counts as slow even if its own read was fast.
     """
-    waiting = find_followers_waiting_for_leader(report)
+    waiting = _find_followers_waiting_for_leader(report)
+    excused = [*waiting, *find_followers_with_unexplained_delay(report)]
     return [
         member
         for member in _list_responding_members(report)
-        if (member not in waiting and _has_slow_read(report, member))
+        if (member not in excused and _has_slow_read(report, member))
         or (waiting and member["leader"] and _has_slow_volume(report, member))
     ]
 
 
-def find_followers_waiting_for_leader(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """Return the followers whose slow read or failed test write is explained by a fault of the leader."""
-    leader = next((member for member in report.get("members", ()) if member["leader"]), None)
-    if leader is None:
+def find_followers_with_unexplained_delay(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the delayed followers if the report does not show whether they or the leader are at fault.
+
+    A follower is at fault if its own volume is slow, if another follower responds in time, or if the leader is known
+    to have had no slow fsync.
+    """
+    leader, delayed = _find_leader(report), _list_delayed_followers(report)
+    if leader is None or _find_followers_waiting_for_leader(report):
         return []
-    delayed = [
-        member
+    has_fast_follower = any(
+        member["healthy"] and not member["leader"] and not member["learner"] and member not in delayed
         for member in _list_responding_members(report)
-        if not member["leader"] and (_has_slow_read(report, member) or _has_failed_write(member))
+    )
+    if has_fast_follower or _has_fast_volume(report, leader):
+        return []
+    return [member for member in delayed if not _has_slow_volume(report, member)]
+
+
+def find_delayed_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the members that are slow, and the followers that wait or may be waiting for the leader."""
+    return [
+        *find_slow_members(report),
+        *_find_followers_waiting_for_leader(report),
+        *find_followers_with_unexplained_delay(report),
     ]
-    if not delayed or not leader["healthy"] or _has_slow_read(report, leader):
+
+
+def find_members_that_block_joins(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the members that must be healthy again, or be replaced, before a new member can join.
+
+    These are the unhealthy members. If a follower is unhealthy only because it waits for the leader, the leader is
+    returned instead of that follower.
+    """
+    waiting = [member for member in _find_followers_waiting_for_leader(report) if not member["healthy"]]
+    return [
+        member
+        for member in report.get("members", ())
+        if (waiting and member["leader"]) or not (member["healthy"] or member in waiting)
+    ]
+
+
+def _find_followers_waiting_for_leader(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the followers whose slow read or failed test write is explained by a fault of the leader."""
+    leader, delayed = _find_leader(report), _list_delayed_followers(report)
+    if leader is None or not delayed:
+        return []
+    if not leader["healthy"] or _has_slow_read(report, leader):
         return delayed
     if _has_slow_volume(report, leader):
         return [member for member in delayed if not _has_slow_volume(report, member)]
     return []
+
+
+def _find_leader(report: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    return next((member for member in report.get("members", ()) if member["leader"]), None)
+
+
+def _list_delayed_followers(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the followers whose test read was slow, or whose test write has failed."""
+    return [
+        member
+        for member in _list_responding_members(report)
+        if not member["leader"] and (_has_slow_read(report, member) or _has_failed_write(member))
+    ]
 
 
 def _list_responding_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
@@ -84,5 +134,10 @@ def _has_failed_write(member: Mapping[str, Any]) -> bool:
 
 
 def _has_slow_volume(report: Mapping[str, Any], member: Mapping[str, Any]) -> bool:
-    """Return whether the report warns of the member's slow fsyncs."""
+    """Return whether the report warns of the member's slow fsyncs. False does not prove that the volume is fast."""
     return member["id"] in list_affected_members(report, "slow-fsync")
+
+
+def _has_fast_volume(report: Mapping[str, Any], member: Mapping[str, Any]) -> bool:
+    """Return whether the member is known to have had no slow fsync recently."""
+    return bool(report.get("evidence", {}).get(member["name"], {}).get("slow_fsyncs") == 0)

@@ -20,7 +20,7 @@ from botocore.exceptions import ClientError
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.recovery_preview import LEASES_AUTO
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
-from etcd_resize_cli.diagnosis import findings, summary
+from etcd_resize_cli.diagnosis import findings, slow_members, summary
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.errors import CommandError
@@ -154,13 +154,13 @@ class RepairWorkflow:
             return ""
         if problem := next(findings.diagnose_hidden_voters(situation), None):
             raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
-        unhealthy = {
+        blocking = {
             member["name"]
-            for member in situation.members
-            if situation.is_own_member(member) and not member["healthy"]
+            for member in slow_members.find_members_that_block_joins(situation.report)
+            if situation.is_own_member(member)
         }
         removed = list_affected_members(situation.report, "stray")
-        names = ", ".join(sorted({*unhealthy, *removed} - {"", *deleted}))
+        names = ", ".join(sorted({*blocking, *removed} - {"", *deleted}))
         if names:
             self._operations.print_and_confirm(
                 [f"- replace {names}, because no member can join beside an unhealthy one"]

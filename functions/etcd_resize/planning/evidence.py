@@ -64,7 +64,9 @@ class MemberEvidence:
         """Return the number of slow fsyncs within ``SLOW_FSYNC_WINDOW_SECONDS``, or None if it is unknown."""
         if self.history is None or self.history.slow_fsyncs is None:
             return None
-        return sum(count for _, count in self.history.new_slow_fsyncs)
+        total = sum(count for _, count in self.history.new_slow_fsyncs)
+        # Without current metrics, the history can prove that there were slow fsyncs, but not that there were none.
+        return total if total or self.metrics else None
 
     @property
     def open_files(self) -> tuple[int, int] | None:

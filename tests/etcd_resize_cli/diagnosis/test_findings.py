@@ -255,62 +255,6 @@ def test_recommended_deploy_with_new_role_changes_parameter_to_valid_value(
         assert changed not in {f"{name}={value}", f"{name}=0", f"{name}=366"}
 
 
-def test_only_the_leader_is_replaced_if_all_members_are_slow() -> None:
-    slow = [{**healthy_member, "read_seconds": 0.9} for healthy_member in HEALTHY_MEMBERS]
-    assert get_recommended_command(build_health_report(*slow)) == "etcd-resize replace etcd-1"
-    timed_out = build_member(3, healthy=False, problem="no answer in time")
-    assert (
-        get_recommended_command(
-            build_health_report(HEALTHY_MEMBERS[0], slow[1], timed_out, problems=build_problems("slow", "3"))
-        )
-        == "etcd-resize replace etcd-2 etcd-3"
-    )
-
-
-SLOW_READ = {"read_seconds": 0.9}
-READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}
-WRITE_TIMEOUT = {"healthy": False, "problem": "cannot write through it: no answer in time"}
-
-
-@pytest.mark.parametrize("follower", [SLOW_READ, READ_TIMEOUT, WRITE_TIMEOUT])
-@pytest.mark.parametrize(
-    ("leader", "slow_volumes", "action"),
-    [
-        ({}, ["1"], "replace"),
-        (SLOW_READ, [], "replace"),
-        (READ_TIMEOUT, [], "replace"),
-        (WRITE_TIMEOUT, ["1"], "replace"),
-        (WRITE_TIMEOUT, [], "restart"),
-        (READ_TIMEOUT | {"version": ""}, [], "restart"),
-    ],
-)
-def test_followers_are_not_blamed_while_they_wait_for_the_leader(
-    leader: dict[str, Any], slow_volumes: list[str], action: str, follower: dict[str, Any]
-) -> None:
-    members = [build_member(1, **leader), build_member(2, **SLOW_READ), build_member(3, **follower)]
-    timed_out = [member["id"] for member in members if member["read_seconds"] is None]
-    problems = [*build_problems("slow", *timed_out), *build_problems("slow-fsync", *slow_volumes)]
-    diagnosed = diagnose_problems(Situation(build_health_report(*members, problems=problems)))
-    assert [problem.command for problem in diagnosed if problem.command] == [f"etcd-resize {action} etcd-1"]
-
-
-@pytest.mark.parametrize(
-    ("leader", "follower", "slow_volumes", "expected"),
-    [
-        ({}, {}, ["1"], ""),
-        ({}, SLOW_READ, ["1", "3"], "etcd-resize replace etcd-3"),
-        ({}, WRITE_TIMEOUT, [], "etcd-resize restart etcd-3"),
-        (SLOW_READ, READ_TIMEOUT | {"version": ""}, ["1"], "etcd-resize restart etcd-3"),
-    ],
-)
-def test_leader_is_not_blamed_for_the_faults_of_a_follower(
-    leader: dict[str, Any], follower: dict[str, Any], slow_volumes: list[str], expected: str
-) -> None:
-    members = [build_member(1, **leader), build_member(2), build_member(3, **follower)]
-    report = build_health_report(*members, problems=build_problems("slow-fsync", *slow_volumes))
-    assert get_recommended_command(report) == expected
-
-
 def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None:
     timed_out = {"healthy": False, "leader": False, "problem": "no answer in time"}
     members = [build_member(number, **timed_out) for number in (1, 2, 3)]

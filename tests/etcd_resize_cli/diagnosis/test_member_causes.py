@@ -9,9 +9,11 @@ import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.model.health_history import MemberHistory
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
+from etcd_resize.planning.evidence import MemberEvidence, serialize_evidence
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import (
     MemberInstance,
@@ -203,6 +205,18 @@ def test_volume_is_blamed_only_after_slow_fsyncs(world: MonitoredStack) -> None:
     printed, command = run_status(world)
     assert printed.count("volume") == printed.count("volume is slow (8 fsyncs took more than 256 ms") + 1 == 2
     assert command == "etcd-resize replace etcd-3"
+
+
+@pytest.mark.parametrize(
+    ("recent", "metrics", "expected"),
+    [((), MemberMetrics(member_id=1), 0), ((), None, None), (((0.0, 8),), None, 8)],
+)
+def test_only_current_metrics_prove_that_no_fsync_was_slow(
+    recent: tuple[tuple[float, int], ...], metrics: MemberMetrics | None, expected: int | None
+) -> None:
+    history = MemberHistory(slow_fsyncs=70, new_slow_fsyncs=recent)
+    member = MemberEvidence("etcd-1", metrics=metrics, history=history)
+    assert serialize_evidence(member)["slow_fsyncs"] == expected
 
 
 @pytest.mark.parametrize(

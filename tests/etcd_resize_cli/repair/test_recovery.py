@@ -271,6 +271,27 @@ def test_dead_member_does_not_block_the_recreation_of_another_member_stack() -> 
     assert "- replace etcd-1, because" in repair(world)
 
 
+def test_slow_leader_is_replaced_with_a_deleted_member_stack_instead_of_its_waiting_follower(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(5)
+    world.destroy(get_instance(world, 5))
+    world.deleted_resources.append(build_member_stack(5))
+    observe_cluster = SimulatedOperations.observe_cluster
+
+    def observe_slow_leader(operations: SimulatedOperations) -> findings.Situation:
+        situation = observe_cluster(operations)
+        if world.deleted_resources:
+            members = {member["name"]: member for member in situation.report["members"]}
+            assert members["etcd-1"]["leader"]
+            members["etcd-1"]["read_seconds"] = 0.9
+            members["etcd-2"].update(healthy=False, read_seconds=0.9)
+        return situation
+
+    monkeypatch.setattr(SimulatedOperations, "observe_cluster", observe_slow_leader)
+    assert "- replace etcd-1, because" in repair(world)
+
+
 def test_member_that_an_interrupted_repair_has_not_replaced_does_not_block_a_deleted_member_stack() -> None:
     world = create_stack(3)
     for number in (1, 3):

@@ -1,0 +1,139 @@
+"""Test which member ``status`` and ``repair`` blame when requests are slow."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from etcd_resize_cli.diagnosis import situations
+from etcd_resize_cli.diagnosis.findings import Situation, diagnose_problems
+from etcd_resize_cli.diagnosis.slow_members import find_members_that_block_joins
+from tests.etcd_resize_cli.diagnosis.test_findings import (
+    UNREACHABLE,
+    build_health_report,
+    build_member,
+    build_problems,
+    get_recommended_command,
+)
+
+SLOW_READ = {"read_seconds": 0.9}
+READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}
+WRITE_TIMEOUT = {"healthy": False, "problem": "cannot write through it: no answer in time"}
+
+
+def build_report(
+    *overrides: dict[str, Any], slow_volumes: str = "", leader_evidence: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Build a health report with one member for each override. ``slow_volumes`` has one digit for each member ID."""
+    members = [build_member(number, **override) for number, override in enumerate(overrides, 1)]
+    timed_out = [member["id"] for member in members if member["read_seconds"] is None]
+    problems = [*build_problems("slow", *timed_out), *build_problems("slow-fsync", *slow_volumes)]
+    evidence = {} if leader_evidence is None else {"evidence": {"etcd-1": leader_evidence}}
+    return build_health_report(*members, problems=problems, **evidence)
+
+
+def test_only_the_leader_is_replaced_if_all_members_are_slow() -> None:
+    assert (
+        get_recommended_command(build_report(SLOW_READ, SLOW_READ, SLOW_READ)) == "etcd-resize replace etcd-1"
+    )
+
+
+@pytest.mark.parametrize("follower", [SLOW_READ, READ_TIMEOUT, WRITE_TIMEOUT])
+@pytest.mark.parametrize(
+    ("leader", "slow_volumes", "action"),
+    [
+        ({}, "1", "replace"),
+        (SLOW_READ, "", "replace"),
+        (READ_TIMEOUT, "", "replace"),
+        (WRITE_TIMEOUT, "1", "replace"),
+        (WRITE_TIMEOUT, "", "restart"),
+        (READ_TIMEOUT | {"version": ""}, "", "restart"),
+    ],
+)
+def test_followers_are_not_blamed_while_they_wait_for_the_leader(
+    leader: dict[str, Any], slow_volumes: str, action: str, follower: dict[str, Any]
+) -> None:
+    report = build_report(leader, SLOW_READ, follower, slow_volumes=slow_volumes)
+    diagnosed = diagnose_problems(Situation(report))
+    assert [problem.command for problem in diagnosed if problem.command] == [f"etcd-resize {action} etcd-1"]
+
+
+@pytest.mark.parametrize(
+    ("leader", "follower", "slow_volumes", "expected"),
+    [
+        ({}, {}, "1", ""),
+        ({}, SLOW_READ, "13", "etcd-resize replace etcd-3"),
+        ({}, WRITE_TIMEOUT, "", "etcd-resize restart etcd-3"),
+        (SLOW_READ, READ_TIMEOUT | {"version": ""}, "1", "etcd-resize restart etcd-3"),
+    ],
+)
+def test_leader_is_not_blamed_for_the_faults_of_a_follower(
+    leader: dict[str, Any], follower: dict[str, Any], slow_volumes: str, expected: str
+) -> None:
+    report = build_report(leader, {}, follower, slow_volumes=slow_volumes)
+    assert get_recommended_command(report) == expected
+
+
+@pytest.mark.parametrize("follower", [SLOW_READ, READ_TIMEOUT, WRITE_TIMEOUT])
+@pytest.mark.parametrize(
+    "leader_evidence",
+    [
+        pytest.param(None, id="report of an older release"),
+        pytest.param({"slow_fsyncs": None}, id="unknown count"),
+        pytest.param({"slow_fsyncs": 2}, id="too few slow fsyncs for a warning"),
+    ],
+)
+def test_no_member_is_blamed_if_all_followers_are_delayed_and_the_leader_may_be_the_cause(
+    leader_evidence: dict[str, Any] | None, follower: dict[str, Any]
+) -> None:
+    report = build_report({}, SLOW_READ, follower, leader_evidence=leader_evidence)
+    (problem,) = diagnose_problems(Situation(report))
+    assert (problem.kind, problem.command) == ("slow", "")
+    assert "etcd-2, etcd-3 take too long, and the cause is unknown" in str(problem)
+    assert "etcd-resize logs etcd-1" in str(problem)
+
+
+@pytest.mark.parametrize(
+    ("report", "names"),
+    [
+        (build_report({}, SLOW_READ, READ_TIMEOUT, leader_evidence={"slow_fsyncs": 0}), "etcd-2 etcd-3"),
+        (build_report({}, SLOW_READ, READ_TIMEOUT, slow_volumes="23"), "etcd-2 etcd-3"),
+        (build_report({}, SLOW_READ, READ_TIMEOUT, slow_volumes="3"), "etcd-3"),
+        (build_report({}, {}, READ_TIMEOUT), "etcd-3"),
+    ],
+)
+def test_followers_are_replaced_if_evidence_points_to_them(report: dict[str, Any], names: str) -> None:
+    assert get_recommended_command(report) == f"etcd-resize replace {names}"
+
+
+@pytest.mark.parametrize("leader", [{}, WRITE_TIMEOUT, READ_TIMEOUT | {"version": ""}])
+def test_delayed_followers_are_checked_again_whoever_is_at_fault(
+    monkeypatch: pytest.MonkeyPatch, leader: dict[str, Any]
+) -> None:
+    recovered = build_report({}, {}, {})
+    fetch_report = Mock(side_effect=[build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
+    monkeypatch.setattr(situations, "fetch_health_report", fetch_report)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
+    for module in ("members", "survey", "service_roles", "resource_inventory"):
+        monkeypatch.setattr(situations, module, MagicMock())
+    situations.observe_cluster(Mock(), Mock(is_changing=False))
+    assert fetch_report.call_count == 3
+
+
+@pytest.mark.parametrize(
+    ("report", "names"),
+    [
+        (build_report(SLOW_READ, {}, {}), []),
+        (build_report(SLOW_READ, {}, READ_TIMEOUT), ["etcd-1"]),
+        (build_report(READ_TIMEOUT, READ_TIMEOUT, READ_TIMEOUT), ["etcd-1"]),
+        (build_report({}, {}, READ_TIMEOUT, slow_volumes="1"), ["etcd-1"]),
+        (build_report({}, {}, READ_TIMEOUT), ["etcd-3"]),
+        (build_report(SLOW_READ, SLOW_READ, UNREACHABLE), ["etcd-3"]),
+    ],
+)
+def test_repair_replaces_the_leader_instead_of_the_followers_that_wait_for_it(
+    report: dict[str, Any], names: list[str]
+) -> None:
+    assert [member["name"] for member in find_members_that_block_joins(report)] == names
