@@ -8,6 +8,7 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -21,7 +22,7 @@ from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 from playground.client.local import Playground
 from playground.host.tools import find_etcd
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
@@ -127,12 +128,27 @@ def remove_original_members(desk: DocShell) -> None:
     identities = {name: identity for identity, _, name, *_ in listed}
     desk.run_commands([move], {"<new>": identities["moved-1"]})
     for name in sorted(identities.keys() - set(MIGRATED_MEMBER_NAMES)):
-        desk.run_commands(adapt_commands(REMOVE_MEMBER_COMMANDS), {"<old>": identities[name]})
+        wait_until(
+            partial(try_to_remove_member, desk, identities[name]),
+            f"etcd accepts the removal of {name}",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
+
+
+def try_to_remove_member(desk: DocShell, member_id: str) -> bool:
+    """Run the page's commands that remove a member. Return False after the refusal that the page says to retry."""
+    try:
+        desk.run_commands(adapt_commands(REMOVE_MEMBER_COMMANDS), {"<old>": member_id})
+    except AssertionError as error:
+        if "etcdserver: unhealthy cluster" not in str(error):
+            raise
+        return False
+    return True
 
 
 @pytest.mark.long
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
-    playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path
+    playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The test runs the commands of docs/existing-cluster.md."""
     if not playground.in_vpc_prefix:
