@@ -25,6 +25,10 @@ AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
     " clients can also connect without one."
 )
+OLD_PATRONI_WARNING = (
+    "If Patroni uses this cluster, first upgrade it to 3.3.9, 4.0.8, 4.1.1 or a later release of its series. Older"
+    " releases demote their primaries when authentication is enabled (docs/patroni.md#old-patroni-and-authentication)."
+)
 
 
 def run_user_command(account: Account, stack: Stack, arguments: Namespace) -> None:
@@ -152,6 +156,7 @@ def _confirm_and_enable_or_disable_auth(
         warnings = [
             *response.get("LockedOut", ()),
             *filter(None, [_format_unreadable_prefixes_warning(response)]),
+            OLD_PATRONI_WARNING,
         ]
         print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
     else:

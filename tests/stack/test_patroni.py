@@ -20,7 +20,13 @@ from playground.load.world import World
 from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
 from tests.support.doc_shell import DocShell
 from tests.support.etcd import require_etcd
-from tests.support.patroni import PATRONI_VERSION_PARAMS, Node, Primary, Settings
+from tests.support.patroni import (
+    PATRONI_VERSION_PARAMS,
+    VERSIONS_WITHOUT_LOGIN_RETRY,
+    Node,
+    Primary,
+    Settings,
+)
 from tests.support.patroni_pair import PatroniPair
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
@@ -57,7 +63,8 @@ class PatroniStack:
             printed = self.desk.run_commands([f"etcd-resize user add {scope} --prefix /service/{scope}/"])
             login = "".join(re.findall(r"^  (?:username|password): .*\n", printed, re.MULTILINE))
             node.write_configuration(replace(node.settings, etcd=node.settings.etcd + login))
-        self.desk.run_commands(["etcd-resize user enable-auth"], answers="etcd\n")
+        printed = self.desk.run_commands(["etcd-resize user enable-auth"], answers="etcd\n")
+        assert "If Patroni uses this cluster, first upgrade it" in printed.partition("Type the name")[0]
 
     def take_snapshot(self) -> str:
         (uri,) = self.desk.run_commands(["etcd-resize snapshot"]).split()
@@ -78,6 +85,19 @@ def stack(
         yield PatroniStack(world, DocShell(world, tmp_path), addresses, cleanup)
 
 
+def pause_old_versions(primaries: Sequence[Primary]) -> list[Primary]:
+    """Pause and return the Patronis that the manual says to pause during a change if etcd has users."""
+    old = [primary for primary in primaries if primary.settings.version in VERSIONS_WITHOUT_LOGIN_RETRY]
+    for primary in old:
+        primary.run_commands(["patronictl pause --wait"])
+    return old
+
+
+def resume_clusters(primaries: Sequence[Primary]) -> None:
+    for primary in primaries:
+        primary.run_commands(["patronictl resume --wait"])
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("logins", ["anonymous", "users"])
 def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins: str) -> None:
@@ -96,10 +116,14 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
         primary.launch()
     for primary in primaries:
         primary.start()
+    paused = pause_old_versions(primaries) if logins == "users" else []
     for change in ("resize 3", f"upgrade {newer[0]}", "replace --all", f"upgrade {newer[1]}", "resize 1"):
         stack.desk.deploy([f"etcd-resize {change}"])
+        for primary in paused:
+            primary.restart()
         for primary in primaries:
             primary.assert_still_writing()
+    resume_clusters(paused)
     for primary in primaries:
         primary.wait_for_renewal()
         primary.assert_still_writing()

@@ -50,6 +50,8 @@ PATRONI_VERSION_PARAMS = [
     )
     for version in tools.TESTED_PATRONI_VERSIONS
 ]
+VERSIONS_WITHOUT_LOGIN_RETRY = ("3.0.2", "4.0.6")
+"""The tested versions that do not log in again when etcd rejects their token during the renewal of a lease."""
 FAST_LOOP_SETTINGS = {"ttl": 30, "loop_wait": 2, "retry_timeout": 5}
 """The dynamic configuration for tests that wait for many iterations of Patroni's loop."""
 LOCK_RENEWED_MESSAGE = "the leader with the lock"
