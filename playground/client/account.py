@@ -342,14 +342,16 @@ class Account(StackReader):
     def get_required_parameters(self) -> dict[str, str]:
         """Return the VPC, subnet and client CIDR parameters that a new etcd stack needs in the playground.
 
-        If the VPC has no endpoint, RouteTableIds is included, so that the stack creates an S3 endpoint.
+        If the subnets' route table has no S3 endpoint, RouteTableIds is included, so that the stack adds one.
         """
         values = {
             "VpcId": self.vpc_id,
             "SubnetIds": ",".join(self.subnet_ids),
             "ClientCidr": "127.0.0.0/8" if self.kind == "process" else f"{self.network}.0.0/16",
         }
-        if not self._list_vpc_endpoints():
+        if not any(
+            self.route_table_id in endpoint["RouteTableIds"] for endpoint in self._list_vpc_endpoints()
+        ):
             values["RouteTableIds"] = self.route_table_id
         return values
 

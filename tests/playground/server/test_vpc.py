@@ -33,11 +33,11 @@ def test_stack_creates_the_s3_endpoint_only_if_there_is_none(cloud: StackClient)
     assert "RouteTableIds" not in playground.get_required_parameters()
     playground.delete_s3_endpoint()
     assert playground.get_required_parameters()["RouteTableIds"] == playground.route_table_id
-    cloud.ec2.create_vpc_endpoint(
-        VpcId=playground.vpc_id,
-        ServiceName="com.amazonaws.us-east-1.s3",
-        RouteTableIds=[playground.route_table_id],
-    )
+    endpoint_id = cloud.ec2.create_vpc_endpoint(
+        VpcId=playground.vpc_id, ServiceName="com.amazonaws.us-east-1.s3", RouteTableIds=[]
+    )["VpcEndpoint"]["VpcEndpointId"]
+    assert "RouteTableIds" in playground.get_required_parameters(), "the endpoint does not serve the subnets"
+    cloud.ec2.modify_vpc_endpoint(VpcEndpointId=endpoint_id, AddRouteTableIds=[playground.route_table_id])
     assert "RouteTableIds" not in playground.get_required_parameters()
 
 
