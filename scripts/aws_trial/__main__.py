@@ -20,9 +20,10 @@ from playground.host import tools
 from scripts.aws_trial.assumptions import (
     ASSUMPTIONS,
     CLUSTER_STACK_NAME,
-    PLAYGROUND_ASSUMPTIONS,
+    Assumptions,
     list_unconfirmed_assumptions,
     render_report,
+    select_playground_assumptions,
 )
 from scripts.aws_trial.trial import CLIENT_STACK_NAME, PROBES_NAME, Trial
 
@@ -68,29 +69,36 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def run(console: Console) -> int:
         if not options.playground:
-            return _run_trial_and_write_report(console, options.result, VPC_CIDR, is_real_aws=True)
+            return _run_trial_and_write_report(
+                console, options.result, VPC_CIDR, ASSUMPTIONS, is_real_aws=True
+            )
         playground_options = {"network": options.network, "port": options.port, "etcd": options.etcd}
         with Playground(options.directory, **playground_options) as playground:
             for name in REAL_ACCOUNT_VARIABLES:
                 os.environ.pop(name, None)
             os.environ.update(playground.environment)
             (playground.control_dir / "alarms").write_text("0", encoding="utf-8")
+            has_dns = bool(playground.in_vpc_prefix)
+            if not has_dns:
+                console.print("The trial does not check the DNS names, because only root can open port 53.")
+            assumptions = select_playground_assumptions(has_dns=has_dns)
             return _run_trial_and_write_report(
-                console, options.result, f"{playground.network}.128.0/20", is_real_aws=False
+                console, options.result, f"{playground.network}.128.0/20", assumptions, is_real_aws=False
             )
 
     return commands.run_with_error_handling(run)
 
 
-def _run_trial_and_write_report(console: Console, folder: Path, vpc_cidr: str, *, is_real_aws: bool) -> int:
+def _run_trial_and_write_report(
+    console: Console, folder: Path, vpc_cidr: str, assumptions: Assumptions, *, is_real_aws: bool
+) -> int:
     """Announce and run the trial, write its report to page.md, and return the exit status.
 
-    With ``is_real_aws``, ask for confirmation first, and also check the assumptions that the playground cannot.
+    With ``is_real_aws``, ask for confirmation first.
     """
     trial = Trial(
         folder, vpc_cidr, lambda line: console.print(line, markup=False, highlight=False), is_aws=is_real_aws
     )
-    assumptions = ASSUMPTIONS if is_real_aws else PLAYGROUND_ASSUMPTIONS
     placeholders = {
         "name": CLUSTER_STACK_NAME,
         "client": CLIENT_STACK_NAME,

@@ -628,22 +628,6 @@ ASSUMPTIONS: Assumptions = {
     ),
 }
 """The check for each assumption. The most uncertain assumptions come first."""
-PLAYGROUND_ASSUMPTIONS: Assumptions = {
-    sentence: check
-    for sentence, check in ASSUMPTIONS.items()
-    if check
-    not in {
-        _check_cold_start_time,
-        _check_stack_change_fails_after_credentials_expire,
-        _check_metric_filter_matches_lambda_timeout,
-        _check_small_instance_types_have_2_gib,
-    }
-}
-"""The assumptions that the playground can check.
-
-Its functions start at a different speed, and its credentials do not expire. It applies no metric filters, and does not
-report the memory of instance types.
-"""
 UNCHECKED_ASSUMPTIONS = (
     "How a function responds after two idle weeks: change the cluster's size after that time.",
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
@@ -664,6 +648,23 @@ def evaluate_assumptions(facts: TrialObservations, assumptions: Assumptions) -> 
         if check != _check_stack_change_fails_after_credentials_expire
         or facts.status_after_expiry is not None
     }
+
+
+def select_playground_assumptions(*, has_dns: bool) -> Assumptions:
+    """Return the assumptions that the playground can check.
+
+    Its functions start at a different speed, and its credentials do not expire. It applies no metric filters, and does
+    not report the memory of instance types. It resolves DNS names only if it runs as root.
+    """
+    excluded = {
+        _check_cold_start_time,
+        _check_stack_change_fails_after_credentials_expire,
+        _check_metric_filter_matches_lambda_timeout,
+        _check_small_instance_types_have_2_gib,
+    }
+    if not has_dns:
+        excluded.add(_check_dns_names_still_work)
+    return {sentence: check for sentence, check in ASSUMPTIONS.items() if check not in excluded}
 
 
 def render_report(facts: TrialObservations, title: str, assumptions: Assumptions) -> str:

@@ -20,7 +20,13 @@ from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
-from scripts.aws_trial.assumptions import ASSUMPTIONS, Event, TrialObservations, render_report
+from scripts.aws_trial.assumptions import (
+    ASSUMPTIONS,
+    Event,
+    TrialObservations,
+    render_report,
+    select_playground_assumptions,
+)
 from scripts.aws_trial.probes import PARAMETER_VALUE
 from scripts.aws_trial.trial import TRIAL_DIR
 from tests.support.addresses import COMMAND_NETWORK, find_free_port
@@ -55,6 +61,14 @@ def test_report_names_the_assumption_that_does_not_hold(
     assert len(assumptions) == 1, text
     assert assumptions[0].startswith("| The data are on an encrypted volume of 20 GiB | **no** |")
     assert "not encrypted" in assumptions[0]
+
+
+def test_playground_without_dns_omits_only_the_assumption_about_names() -> None:
+    with_dns = select_playground_assumptions(has_dns=True)
+    without_dns = select_playground_assumptions(has_dns=False)
+    assert with_dns.keys() - without_dns.keys() == {
+        "A client that knows only the initial DNS names finds the cluster at the end"
+    }
 
 
 def test_client_fits_into_a_stack_parameter() -> None:
