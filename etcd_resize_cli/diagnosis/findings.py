@@ -25,6 +25,7 @@ from etcd_resize_cli.diagnosis.report_problems import list_affected_members, par
 from etcd_resize_cli.diagnosis.slow_members import (
     find_delayed_members,
     find_followers_with_unexplained_delay,
+    find_leader_that_should_step_down,
     find_slow_leader_id,
     find_slow_members,
 )
@@ -173,6 +174,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
     )
     checks = (
         *severe,
+        _diagnose_slow_leader,
         _diagnose_outdated_role,
         _diagnose_version_mismatch,
         _diagnose_members_to_replace_or_remove,
@@ -720,9 +722,22 @@ def _diagnose_orphaned_instances(situation: Situation) -> Iterator[Problem]:
         yield Problem("instance", text, command=REPAIR_COMMAND)
 
 
+def _diagnose_slow_leader(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem if a slow leader should step down. It ranks above the replacements, which it can make fail."""
+    if leader := find_leader_that_should_step_down(situation.report):
+        cause, _ = member_causes.describe_slowness(situation.report, leader["name"])
+        yield Problem(
+            "slow",
+            f"{format_member_label(leader)} responds too slowly, {cause}. It is the leader, so all clients wait for it",
+            "move the leadership to another member first",
+            REPAIR_COMMAND,
+        )
+
+
 def _diagnose_slow_members(situation: Situation) -> Iterator[Problem]:
-    """Yield a problem for each member that responds too slowly. One command replaces all of them."""
-    slow = find_slow_members(situation.report)
+    """Yield a problem for each slow member, except for a leader that should step down. One command replaces them."""
+    leader = find_leader_that_should_step_down(situation.report)
+    slow = [member for member in find_slow_members(situation.report) if member != leader]
     names = " ".join(member["name"] for member in slow if situation.is_own_member(member))
     for member in slow:
         cause, remedy = member_causes.describe_slowness(situation.report, member["name"])

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from etcd_resize.planning.evidence import SLOW_FSYNCS_FOR_WARNING
+from etcd_resize_cli.diagnosis.member_causes import parse_causes
 from etcd_resize_cli.diagnosis.report_problems import list_affected_members, parse_peer_links
 
 SLOW_READ_SECONDS = 0.5
@@ -26,11 +28,25 @@ def find_slow_leader_id(report: Mapping[str, Any]) -> str:
     return str(report.get("elected", ""))
 
 
+def find_leader_that_should_step_down(report: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the leader if it still serves but is too slow, and if another voter could take over.
+
+    Such a leader must step down before any member is replaced. A stack update needs reads that succeed in time, and
+    every read waits for the leader. A voter whose own volume is slow would not be a better leader.
+    """
+    leader = _find_leader(report)
+    has_successor = any(
+        not (member["leader"] or member["learner"] or _has_slow_volume(report, member))
+        for member in _list_responding_members(report)
+    )
+    return leader if has_successor and leader in find_slow_members(report) else None
+
+
 def find_slow_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     """Return the members that are too slow themselves although the cluster has a quorum.
 
-    Followers that wait for the leader, or that may be waiting for it, are left out. If some are known to wait, a
-    leader with a slow volume counts as slow even if its own read was fast.
+    Followers that wait for the leader, or that may be waiting for it, are left out. A member with a slow volume can
+    have a fast read. It still counts as slow if its test write has failed, or if followers wait for it.
     """
     waiting = _find_followers_waiting_for_leader(report)
     excused = [*waiting, *find_followers_with_unexplained_delay(report)]
@@ -38,6 +54,7 @@ def find_slow_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
         member
         for member in _list_responding_members(report)
         if (member not in excused and _has_slow_read(report, member))
+        or (member not in excused and _has_failed_write(member) and _has_slow_volume(report, member))
         or (waiting and member["leader"] and _has_slow_volume(report, member))
     ]
 
@@ -83,6 +100,11 @@ def find_members_that_block_joins(report: Mapping[str, Any]) -> list[Mapping[str
     ]
 
 
+def list_member_ids_with_slow_volume(report: Mapping[str, Any]) -> list[str]:
+    """Return the IDs of the members whose volume is known to be slow."""
+    return [member["id"] for member in report.get("members", ()) if _has_slow_volume(report, member)]
+
+
 def _find_followers_waiting_for_leader(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     """Return the followers whose slow read or failed test write is explained by a fault of the leader."""
     leader, delayed = _find_leader(report), _list_delayed_followers(report)
@@ -109,15 +131,21 @@ def _list_delayed_followers(report: Mapping[str, Any]) -> list[Mapping[str, Any]
 
 
 def _list_responding_members(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """Return the members that have reported their status. Return none without a quorum, when every read fails."""
+    """Return the members whose etcd responds. Return none without a quorum, when every read fails.
+
+    A slow volume can make even the request for a member's status time out, so that its version is unknown. The report
+    names the volume as the cause only if that etcd still responds otherwise.
+    """
     if not report.get("has_quorum"):
         return []
     evidence = report.get("evidence", {})
+    delayed_by_volume = {name for name, cause in parse_causes(report).items() if cause.kind == "slow-fsync"}
     return [
         member
         for member in report.get("members", ())
         # A member that has a version but no longer responds has exited after it was probed.
-        if member["version"] and evidence.get(member["name"], {}).get("responding", True)
+        if (member["version"] and evidence.get(member["name"], {}).get("responding", True))
+        or member["name"] in delayed_by_volume
     ]
 
 
@@ -134,10 +162,20 @@ def _has_failed_write(member: Mapping[str, Any]) -> bool:
 
 
 def _has_slow_volume(report: Mapping[str, Any], member: Mapping[str, Any]) -> bool:
-    """Return whether the report warns of the member's slow fsyncs. False does not prove that the volume is fast."""
-    return member["id"] in list_affected_members(report, "slow-fsync")
+    """Return whether the member is known to have had many slow fsyncs. False does not prove that the volume is fast.
+
+    The report's warning about slow fsyncs is not enough, because it covers only the members that still serve.
+    """
+    count = _get_slow_fsync_count(report, member)
+    return count is not None and count >= SLOW_FSYNCS_FOR_WARNING
 
 
 def _has_fast_volume(report: Mapping[str, Any], member: Mapping[str, Any]) -> bool:
     """Return whether the member is known to have had no slow fsync recently."""
-    return bool(report.get("evidence", {}).get(member["name"], {}).get("slow_fsyncs") == 0)
+    return _get_slow_fsync_count(report, member) == 0
+
+
+def _get_slow_fsync_count(report: Mapping[str, Any], member: Mapping[str, Any]) -> int | None:
+    """Return the number of the member's recent slow fsyncs, or None if it is unknown."""
+    count: int | None = report.get("evidence", {}).get(member["name"], {}).get("slow_fsyncs")
+    return count

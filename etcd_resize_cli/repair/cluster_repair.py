@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -50,11 +50,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
-    if leader := slow_members.find_slow_leader_id(situation.report):
-        yield Repair(
-            f"move the leadership away from {leader}, which is too slow",
-            partial(_move_leadership_away, account, stack, leader),
-        )
+    yield from _plan_leadership_transfer(account, stack, situation.report)
     if orphaned := findings.find_orphaned_instances(situation):
         names = ", ".join(instance.label for instance in orphaned)
         ids = [instance.id for instance in orphaned]
@@ -69,6 +65,19 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     if situation.report.get("has_quorum"):
         yield from _plan_etcd_repairs(account, stack, situation)
+
+
+def _plan_leadership_transfer(
+    account: Account, stack: Stack, report: findings.HealthReport
+) -> Iterator[Repair]:
+    """Yield a repair that moves the leadership if the leader is too slow, whether or not reads still succeed."""
+    leader = slow_members.find_leader_that_should_step_down(report)
+    if leader_id := leader["id"] if leader else slow_members.find_slow_leader_id(report):
+        slow_volume_ids = slow_members.list_member_ids_with_slow_volume(report)
+        yield Repair(
+            f"move the leadership away from {leader_id}, which is too slow",
+            partial(_move_leadership_away, account, stack, leader_id, slow_volume_ids),
+        )
 
 
 def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
@@ -186,14 +195,25 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
             ec2.delete_network_interface(NetworkInterfaceId=interface["NetworkInterfaceId"])
 
 
-def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str) -> None:
-    """Transfer the leadership from a slow leader to another member, so that the others can serve clients again."""
+def _move_leadership_away(
+    account: Account, stack: Stack, slow_leader_id: str, slow_volume_ids: Collection[str]
+) -> None:
+    """Transfer the leadership from a slow leader to another voter, preferably to one without a slow volume.
+
+    Do nothing if that member has lost the leadership while the user was asked for confirmation.
+    """
     gateway = StoredState(account, stack).connect_to_cluster()
     voters = {format_hex_id(member.id): member for member in gateway.view().voters}
-    leader = voters.pop(slow_leader_id)
-    gateway.move_leader(
-        leader, choose_next_leader(member for member in voters.values() if member.health.reachable)
-    )
+    leader = voters.pop(slow_leader_id, None)
+    if leader is None or any(member.health.leader == member.id for member in voters.values()):
+        return
+    reachable = [member for member in voters.values() if member.health.reachable]
+    if not reachable:
+        raise CommandError(
+            "no other voter responds, so none can take over the leadership: run etcd-resize status"
+        )
+    preferred = [member for member in reachable if format_hex_id(member.id) not in slow_volume_ids]
+    gateway.move_leader(leader, choose_next_leader(preferred or reachable))
     poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
 
 

@@ -17,10 +17,11 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.etcd.client import create_client
+from etcd_resize.planning.evidence import SLOW_FSYNCS_FOR_WARNING
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.tools import ROOT
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.machines import images
 from tests.stack.test_authentication import parse_printed_password
@@ -39,6 +40,7 @@ QUOTA_BYTES = 100_000_000
 LARGE_VALUE = "-" * 10**6
 SLOW_DISK_COMMAND = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=900000"]
 """A command that delays each fdatasync of a process by 0.9 seconds."""
+WRITER_COUNT = 3
 
 
 class OnCallSession:
@@ -202,19 +204,35 @@ def fill_database(night: OnCallSession) -> None:
 
 
 def slow_down_leader_disk(night: OnCallSession) -> None:
-    """Slow down the leader's disk while clients write, so that every read times out."""
+    """Slow down the leader's disk while clients write, so that every read has to wait for a write.
+
+    A single client leaves gaps between its writes. A read in such a gap is fast, and the cluster appears healthy.
+    """
     if not shutil.which(SLOW_DISK_COMMAND[0]):
         pytest.skip(f"there is no {SLOW_DISK_COMMAND[0]} here")
     leader = night.world.read_cluster_view().leader
-    machine = next(machine for machine in night.world.machines if leader and machine.name == leader.name)
-    writes = "timeout 120 sh -c 'while :; do etcdctl put load now || :; done' >writes 2>&1 &"
-    night.desk.run_commands([writes])
+    assert leader is not None
+    machine = next(machine for machine in night.world.machines if machine.name == leader.name)
+    # The clients stop when the slow etcd has exited, so that they do not disturb the next scenario.
+    writes = (
+        f"timeout 600 sh -c 'while kill -0 {machine.pid}; do etcdctl put load now || :; done' >>writes 2>&1 &"
+    )
+    night.desk.run_commands([": >writes", *[writes] * WRITER_COUNT])
     wait_until((night.desk.folder / "writes").read_text, "clients write")
     slowing = subprocess.Popen([*SLOW_DISK_COMMAND, "-p", str(machine.pid)], stderr=subprocess.DEVNULL)
     for end in (slowing.wait, slowing.kill):  # strace also exits when etcd does.
         night.cleanup.callback(end)
     status = Path(f"/proc/{machine.pid}/status")
     wait_until(lambda: f"TracerPid:\t{slowing.pid}\n" in status.read_text(), "its volume is slow")
+    with night.world.connect() as client:
+        wait_until(
+            lambda: any(
+                metrics.slow_fsyncs is not None and metrics.slow_fsyncs >= SLOW_FSYNCS_FOR_WARNING
+                for metrics in client.fetch_metrics(leader.client_urls).values()
+            ),
+            "the leader has counted enough slow fsyncs for a warning",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
 
 
 def fail_update(night: OnCallSession) -> None:

@@ -7,6 +7,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.diagnosis import situations
 from etcd_resize_cli.diagnosis.findings import Situation, diagnose_problems
 from etcd_resize_cli.diagnosis.slow_members import find_members_that_block_joins
@@ -29,27 +30,71 @@ def build_report(
     """Build a health report with one member for each override. ``slow_volumes`` has one digit for each member ID."""
     members = [build_member(number, **override) for number, override in enumerate(overrides, 1)]
     timed_out = [member["id"] for member in members if member["read_seconds"] is None]
-    problems = [*build_problems("slow", *timed_out), *build_problems("slow-fsync", *slow_volumes)]
-    evidence = {} if leader_evidence is None else {"evidence": {"etcd-1": leader_evidence}}
-    return build_health_report(*members, problems=problems, **evidence)
+    # A real report warns of a slow volume only if the member has answered its test read.
+    warned = [number for number in slow_volumes if number not in timed_out]
+    problems = [*build_problems("slow", *timed_out), *build_problems("slow-fsync", *warned)]
+    evidence = {f"etcd-{number}": {"slow_fsyncs": 19} for number in slow_volumes}
+    evidence |= {} if leader_evidence is None else {"etcd-1": leader_evidence}
+    return build_health_report(*members, problems=problems, **({"evidence": evidence} if evidence else {}))
 
 
-def test_only_the_leader_is_replaced_if_all_members_are_slow() -> None:
-    assert (
-        get_recommended_command(build_report(SLOW_READ, SLOW_READ, SLOW_READ)) == "etcd-resize replace etcd-1"
-    )
+def test_slow_leader_steps_down_before_it_is_replaced() -> None:
+    (problem,) = diagnose_problems(Situation(build_report(SLOW_READ, SLOW_READ, SLOW_READ)))
+    assert problem.text.startswith("etcd-1 responds too slowly")
+    assert problem.command == "etcd-resize repair"
+    afterwards = build_report(SLOW_READ | {"leader": False}, {"leader": True}, {})
+    assert get_recommended_command(afterwards) == "etcd-resize replace etcd-1"
+
+
+def test_slow_leader_steps_down_before_another_member_is_replaced() -> None:
+    report = build_report(SLOW_READ, SLOW_READ, {"learner": True})
+    commands = [problem.command for problem in diagnose_problems(Situation(report))]
+    assert commands == ["etcd-resize repair", "etcd-resize replace etcd-3"]
+
+
+@pytest.mark.parametrize(
+    "report",
+    [
+        pytest.param(build_report(SLOW_READ), id="no other member"),
+        pytest.param(
+            build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes="123"), id="all volumes slow"
+        ),
+    ],
+)
+def test_slow_leader_is_replaced_at_once_if_no_member_would_be_a_better_leader(
+    report: dict[str, Any],
+) -> None:
+    assert get_recommended_command(report) == "etcd-resize replace etcd-1"
+
+
+@pytest.mark.parametrize(("number", "action"), [(1, "repair"), (3, "replace etcd-3")])
+def test_member_with_a_slow_volume_is_not_restarted_because_its_status_has_timed_out(
+    number: int, action: str
+) -> None:
+    members = [READ_TIMEOUT | {"version": ""} if other == number else {} for other in (1, 2, 3)]
+    report = build_report(*members, slow_volumes=str(number))
+    assert get_recommended_command(report) == f"etcd-resize restart etcd-{number}", "its etcd may hang"
+    report["causes"] = [*map(to_dict, build_problems("slow-fsync", f"etcd-{number}"))]
+    assert get_recommended_command(report) == f"etcd-resize {action}"
+
+
+def test_member_with_a_slow_volume_is_not_restarted_because_its_test_write_has_failed() -> None:
+    leader_report = build_report(WRITE_TIMEOUT, {}, {}, slow_volumes="1")
+    assert get_recommended_command(leader_report) == "etcd-resize repair"
+    follower_report = build_report({}, {}, WRITE_TIMEOUT, slow_volumes="3")
+    assert get_recommended_command(follower_report) == "etcd-resize replace etcd-3"
 
 
 @pytest.mark.parametrize("follower", [SLOW_READ, READ_TIMEOUT, WRITE_TIMEOUT])
 @pytest.mark.parametrize(
     ("leader", "slow_volumes", "action"),
     [
-        ({}, "1", "replace"),
-        (SLOW_READ, "", "replace"),
-        (READ_TIMEOUT, "", "replace"),
-        (WRITE_TIMEOUT, "1", "replace"),
-        (WRITE_TIMEOUT, "", "restart"),
-        (READ_TIMEOUT | {"version": ""}, "", "restart"),
+        ({}, "1", "repair"),
+        (SLOW_READ, "", "repair"),
+        (READ_TIMEOUT, "", "repair"),
+        (WRITE_TIMEOUT, "1", "repair"),
+        (WRITE_TIMEOUT, "", "restart etcd-1"),
+        (READ_TIMEOUT | {"version": ""}, "", "restart etcd-1"),
     ],
 )
 def test_followers_are_not_blamed_while_they_wait_for_the_leader(
@@ -57,7 +102,7 @@ def test_followers_are_not_blamed_while_they_wait_for_the_leader(
 ) -> None:
     report = build_report(leader, SLOW_READ, follower, slow_volumes=slow_volumes)
     diagnosed = diagnose_problems(Situation(report))
-    assert [problem.command for problem in diagnosed if problem.command] == [f"etcd-resize {action} etcd-1"]
+    assert [problem.command for problem in diagnosed if problem.command] == [f"etcd-resize {action}"]
 
 
 @pytest.mark.parametrize(

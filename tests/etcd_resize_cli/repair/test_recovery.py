@@ -21,7 +21,7 @@ from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import progress
+from etcd_resize_cli.repair import cluster_repair, progress
 from etcd_resize_cli.repair.recovery import QUORUM_TIMEOUT_SECONDS, Recovery
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from etcd_resize_cli.repair.workflow import RepairWorkflow
@@ -289,7 +289,9 @@ def test_slow_leader_is_replaced_with_a_deleted_member_stack_instead_of_its_wait
         return situation
 
     monkeypatch.setattr(SimulatedOperations, "observe_cluster", observe_slow_leader)
-    assert "- replace etcd-1, because" in repair(world)
+    monkeypatch.setattr(cluster_repair, "_move_leadership_away", lambda *_: None)  # It is elected again.
+    printed = repair(world)
+    assert printed.index("- move the leadership away") < printed.index("- replace etcd-1, because")
 
 
 def test_member_that_an_interrupted_repair_has_not_replaced_does_not_block_a_deleted_member_stack() -> None:

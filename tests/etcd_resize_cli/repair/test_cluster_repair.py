@@ -1,0 +1,45 @@
+"""Test how ``repair`` moves the leadership away from a slow leader."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import cluster_repair
+from tests.etcd_resize_cli.diagnosis.test_slow_members import SLOW_READ, build_report
+
+FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
+FOLLOWS_SECOND = Health(serving=True, reachable=True, leader=2)
+SILENT = Health(serving=False)
+
+
+def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[int, ...]]:
+    """Plan the repair of the slow leader 1, and perform it on members with this health. Return the transfers."""
+    members = tuple(
+        Member(number, f"etcd-{number}", (), health=health) for number, health in enumerate(healths, 1)
+    )
+    gateway = Mock(view=lambda: ClusterView(1, members, has_quorum=True))
+    report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
+    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), Situation(report))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cluster_repair, "StoredState", lambda *_: Mock(connect_to_cluster=lambda: gateway))
+        repair.perform()
+    return [tuple(member.id for member in call.args) for call in gateway.move_leader.call_args_list]
+
+
+@pytest.mark.parametrize(("slow_volumes", "successor"), [("12", 3), ("13", 2)])
+def test_leadership_moves_to_a_voter_without_a_slow_volume(slow_volumes: str, successor: int) -> None:
+    assert repair_slow_leader(*[FOLLOWS_FIRST] * 3, slow_volumes=slow_volumes) == [(1, successor)]
+
+
+def test_leadership_stays_if_another_member_was_elected_during_the_confirmation() -> None:
+    assert repair_slow_leader(FOLLOWS_FIRST, FOLLOWS_SECOND, FOLLOWS_SECOND) == []
+
+
+def test_transfer_is_refused_if_the_other_voters_have_stopped_responding() -> None:
+    with pytest.raises(CommandError, match="no other voter responds"):
+        repair_slow_leader(FOLLOWS_FIRST, SILENT, SILENT)
