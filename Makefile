@@ -273,7 +273,7 @@ faults: tools ## inject every listed fault during resizes, and check the guarant
 	@$(PY) -m playground.faults
 
 .PHONY: promises
-promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/promises.md; about an hour
+promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/promises.md; up to two hours
 	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
