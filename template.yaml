@@ -36,13 +36,13 @@ Metadata:
           - Domain
           - HostedZoneId
       - Label: {default: Authentication}
-        Parameters: [EtcdUser, EtcdPasswordSecret]
+        Parameters: [EtcdUser, EtcdPasswordSecret, ClientCertAuth]
       - Label: {default: Encryption}
         Parameters: [Tls, TlsAuthorities, TlsGeneration, ExistingTlsBucketKey]
       - Label: {default: Instances}
         Parameters: [ImageId, Dialect, BaseUserData, EtcdVersion, EtcdRelease, EtcdImage, InstanceType, VolumeSize, MachineInstanceProfile]
       - Label: {default: etcd}
-        Parameters: [AutoCompactionMode, AutoCompactionRetention, QuotaBackendBytes, HeartbeatMilliseconds, ElectionMilliseconds, MaxRequestBytes]
+        Parameters: [AutoCompactionMode, AutoCompactionRetention, QuotaBackendBytes, HeartbeatMilliseconds, ElectionMilliseconds, MaxRequestBytes, EtcdOptions]
       - Label: {default: Safety}
         Parameters: [StabilizationSeconds, TimeoutSeconds, ProtectMachines, HealAfterMinutes, RefreshDays, RefreshHour]
       - Label: {default: Snapshots}
@@ -150,8 +150,8 @@ Parameters:
     ConstraintDescription: must be up to 64 letters, digits, or any of . _ @ -, like etcd-resize
     Description: >-
       The etcd user with which the stack's Lambda functions log in. It needs etcd's role root. Set it only if authentication
-      is enabled in etcd and Tls is off. With TLS, the functions log in with their certificate as the user etcd-resize, so
-      you can leave this empty.
+      is enabled in etcd, and Tls or ClientCertAuth is off, or the cluster has no user etcd-resize. Otherwise, the functions
+      log in as that user with their certificate.
   EtcdPasswordSecret:
     Type: String
     Default: ''
@@ -248,6 +248,13 @@ Parameters:
     Type: String
     Default: ''
     Description: This has no effect. It exists for templates that were written for release 0.2.
+  ClientCertAuth:
+    Type: String
+    Default: 'on'
+    AllowedValues: ['on', 'off']
+    Description: >-
+      Whether the common name of a client's certificate is its etcd user. Turn this off for clients like Pigsty's, which have
+      both a password and such a certificate. With TLS, clients need a valid certificate in either case. Applies to new members.
   ExistingTlsBucketKey:
     Type: String
     Default: ''
@@ -367,6 +374,12 @@ Parameters:
     Description: >-
       The maximum size of a request in bytes, which also limits the size of a value. Members need more memory for larger
       values. Applies to new members.
+  EtcdOptions:
+    Type: String
+    Default: ''
+    Description: >-
+      Further options of etcd, with spaces between them, like max-txn-ops=1024 metrics=extensive. Options that the stack must
+      control are refused. Applies to new members.
   MachineInstanceProfile:
     Type: String
     Default: ''
@@ -1328,6 +1341,8 @@ Resources:
       HeartbeatMilliseconds: !Ref HeartbeatMilliseconds
       ElectionMilliseconds: !Ref ElectionMilliseconds
       MaxRequestBytes: !Ref MaxRequestBytes
+      EtcdOptions: !Ref EtcdOptions
+      ClientCertAuth: !Ref ClientCertAuth
       Prometheus: !If [HasPrometheus, 'on', 'off']
       PublicAddresses: !If [HasPublicAddresses, 'on', 'off']
       RestoreFrom: !Ref RestoreFrom

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, AutomaticReplacement
-from etcd_resize.model.specs import ETCD_DEFAULTS
+from etcd_resize.model.specs import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize_cli.deployment import costs
 
 ResourceChange = Mapping[str, Any]
@@ -17,7 +17,7 @@ MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member(\d)")
 DEFAULT_MARKER = "blue"
 NEW_MEMBER_ONLY_PARAMETERS = {
     *("ImageId", "InstanceType", "VolumeSize", "Dialect", "BaseUserData", "PrometheusSecurityGroupId"),
-    *("EtcdVersion", "EtcdRelease", "EtcdImage", *ETCD_DEFAULTS),
+    *("EtcdVersion", "EtcdRelease", "EtcdImage", *ETCD_DEFAULTS, *LAUNCH_SETTING_DEFAULTS),
 }
 """The parameters that apply only to new members. Running members keep their old values."""
 

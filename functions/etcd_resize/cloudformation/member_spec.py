@@ -9,6 +9,7 @@ from typing import Protocol
 
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
+from etcd_resize.etcd.options import build_option_variables, format_etcd_options
 from etcd_resize.etcd.tuning import build_raft_log_settings, build_settings_for_many_clients
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity, build_metrics_url
@@ -33,7 +34,7 @@ def build_member_spec(
     ``authority`` is None for a cluster without TLS. ``version`` is the etcd version of the cluster, or empty for a
     new cluster.
     """
-    user_configuration = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
+    user_configuration = collect_user_configuration(settings)
     etcd = choose_etcd_source(settings, version or None)
     metrics = (
         (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
@@ -56,7 +57,15 @@ def build_member_spec(
         version=etcd.version,
         ca_certificate=authority.get_ca_bundle() if authority else "",
         peer_common_name=authority.get_peer_common_name() if authority else "",
+        client_cert_auth=settings.client_cert_auth,
+        option_variables=build_option_variables(settings.etcd_options, etcd.version),
     )
+
+
+def collect_user_configuration(settings: Settings) -> bytes:
+    """Return ``BaseUserData`` and ``EtcdOptions`` as one text, in which the user's etcd options can be searched."""
+    document = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
+    return document + f"\netcd {format_etcd_options(settings.etcd_options)}".encode()
 
 
 def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:

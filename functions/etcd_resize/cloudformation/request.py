@@ -12,12 +12,14 @@ from etcd_resize.cloudformation import validators
 from etcd_resize.cloudformation.user_data_parts import EXTRA_PART_COUNT
 from etcd_resize.cloudformation.validators import quote_input
 from etcd_resize.errors import InvalidRequest
+from etcd_resize.etcd.options import Options, format_etcd_options, parse_etcd_options
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import DesiredMember, Identity, is_tls
 from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
 from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
 from etcd_resize.model.specs import (
     ETCD_OPTIONS,
+    LAUNCH_SETTING_DEFAULTS,
     MIN_HEARTBEATS_PER_ELECTION,
     OPTIONAL_OPTION_DEFAULTS,
     EtcdVersion,
@@ -82,6 +84,10 @@ class Settings:
     """The etcd container image for new members."""
     tuning: tuple[tuple[str, str], ...]
     """The ``ETCD_*`` environment variables that the stack's parameters set."""
+    etcd_options: Options
+    """The further options of new members, from the parameter ``EtcdOptions``."""
+    client_cert_auth: bool
+    """Whether new members take the common name of a client's certificate as its user. It has no effect without TLS."""
     prometheus: bool
     """Whether new members expose a metrics port for Prometheus."""
     public_addresses: bool
@@ -231,7 +237,7 @@ PROPERTY_DEFAULTS = {
     "AutomaticReplacement": "",
     "SnapshotCopyBucket": "",
     "RestoreLeases": LEASES_AUTO,
-    **OPTIONAL_OPTION_DEFAULTS,
+    **LAUNCH_SETTING_DEFAULTS,
 }
 """The defaults of the properties that were added after their resource type. Each default preserves the earlier
 behaviour.
@@ -384,6 +390,8 @@ def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, st
         *((name, str(values[name])) for name in _INSTANCE_PARSERS),
         *((("Domain", values["Domain"]),) if values["Domain"] and values["Tls"] else ()),
         *((name, str(values[name])) for name in ETCD_OPTIONS),
+        ("EtcdOptions", format_etcd_options(values["EtcdOptions"])),
+        ("ClientCertAuth", "on" if values["ClientCertAuth"] else "off"),
         ("Prometheus", "on" if values["Prometheus"] else "off"),
     )
 
@@ -413,6 +421,8 @@ def _build_settings(values: Mapping[str, Any]) -> Settings:
             for name, option in ETCD_OPTIONS.items()
             if str(values[name]) != OPTIONAL_OPTION_DEFAULTS.get(name)
         ),
+        etcd_options=values["EtcdOptions"],
+        client_cert_auth=values["ClientCertAuth"],
         prometheus=values["Prometheus"],
         public_addresses=values["PublicAddresses"],
         instance_attributes=tuple((name, str(values[name])) for name in _INSTANCE_PARSERS),
@@ -487,6 +497,8 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
             "EtcdImage": make_whitespace_stripping_parser(validators.parse_container_image),
             **_INSTANCE_PARSERS,
             **{name: option.parser for name, option in ETCD_OPTIONS.items()},
+            "EtcdOptions": parse_etcd_options,
+            "ClientCertAuth": validators.parse_on_off,
             "Prometheus": validators.parse_on_off,
             "PublicAddresses": validators.parse_on_off,
             "RestoreFrom": make_regex_parser(

@@ -34,7 +34,7 @@ _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
 _CATCH_UP_ENTRIES_PATTERN = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
 
 
-def _get_variable_name_for_version(option: str, version: str) -> str:
+def get_variable_name_for_version(option: str, version: str) -> str:
     """Return the name of an option's environment variable, with ``EXPERIMENTAL_`` for etcd before 3.6.
 
     etcd 3.5 accepts only the old name, 3.6 accepts both names, and 3.7 only the new name. An unknown version comes
@@ -58,7 +58,7 @@ def build_raft_log_settings(
     precedence, and are left out.
     """
     entries = SMALL_INSTANCE_CATCH_UP_ENTRIES.get(instance_type.rpartition(".")[2], CATCH_UP_ENTRIES)
-    name = _get_variable_name_for_version("SNAPSHOT_CATCHUP_ENTRIES", version)
+    name = get_variable_name_for_version("SNAPSHOT_CATCHUP_ENTRIES", version)
     return (
         *(
             (("ETCD_SNAPSHOT_COUNT", str(SNAPSHOT_COUNT)),)
@@ -97,7 +97,7 @@ def build_settings_for_many_clients(version: str, user_config: bytes) -> tuple[t
     The names of the variables depend on the etcd ``version``. ``user_config`` is the part of ``BaseUserData`` that
     configures etcd. Options that are set there are left out.
     """
-    progress_variable = _get_variable_name_for_version("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
+    progress_variable = get_variable_name_for_version("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
     normalized_config = user_config.upper().replace(b"-", b"_")
     return tuple(
         (name, value)

@@ -103,6 +103,7 @@ _ALWAYS_REFUSED_OPTIONS, _NEWLY_REFUSED_OPTIONS = (
 """The user's etcd options that keep an instance from joining, as patterns, each with the end of its error message.
 A stack whose document was accepted before release 0.5.0 may keep the newly refused options, which then have no
 effect."""
+REFUSED_OPTIONS = {**_ALWAYS_REFUSED_OPTIONS, **_NEWLY_REFUSED_OPTIONS}
 UNSET_VARIABLES = (
     *CONFLICTING_VARIABLES,
     "ETCD_WAL_DIR",
@@ -199,9 +200,7 @@ def build_agent_files(
         for variable, name in parameters.items()
     }
     options = (
-        _ALWAYS_REFUSED_OPTIONS
-        if spec.lenient
-        else {**_ALWAYS_REFUSED_OPTIONS, **_NEWLY_REFUSED_OPTIONS, **stack_options, **(refused or {})}
+        _ALWAYS_REFUSED_OPTIONS if spec.lenient else {**REFUSED_OPTIONS, **stack_options, **(refused or {})}
     )
     data_dir, address = environment["ETCD_DATA_DIR"], spec.identity.address
     contents = {

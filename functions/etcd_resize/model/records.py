@@ -16,7 +16,7 @@ from etcd_resize.model.serialization import json_keys
 from etcd_resize.model.specs import (
     DEFAULT_ROOT_DEVICE,
     ETCD_DEFAULTS,
-    OPTIONAL_OPTION_DEFAULTS,
+    LAUNCH_SETTING_DEFAULTS,
     ArchiveChecksums,
     RestoreSnapshot,
 )
@@ -165,7 +165,7 @@ class ManagedMember:
         Older releases of etcd-resize did not record ``Domain``, ``Release`` and the optional etcd options. If they
         are missing, the first two are empty, and the options have their default values.
         """
-        return {"Domain": "", "Release": "", **OPTIONAL_OPTION_DEFAULTS, **dict(self.settings)}
+        return {"Domain": "", "Release": "", **LAUNCH_SETTING_DEFAULTS, **dict(self.settings)}
 
     @property
     def image(self) -> str:

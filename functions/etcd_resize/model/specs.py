@@ -374,6 +374,8 @@ OPTIONAL_OPTION_DEFAULTS = {
     name: option.default for name, option in ETCD_OPTIONS.items() if not option.required
 }
 """The defaults of the options that a template may omit, by property name."""
+LAUNCH_SETTING_DEFAULTS = {**OPTIONAL_OPTION_DEFAULTS, "ClientCertAuth": "on", "EtcdOptions": ""}
+"""The defaults of all settings of new members that older templates and older records of members do not have."""
 ETCD_DEFAULTS = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
 """etcd's default values by property name. They apply to members that were created before these properties existed."""
 AGENT_VERSION = "0.7.0"
@@ -429,6 +431,10 @@ class MemberSpec:
     lenient: bool = False
     """Whether a release before 0.5.0 accepted the UserData. If so, options that have no effect are ignored instead
     of refused."""
+    client_cert_auth: bool = True
+    """Whether a client's certificate names its user. The trusted CA makes etcd require a certificate in either case."""
+    option_variables: tuple[tuple[str, str], ...] = ()
+    """The variables from the parameter ``EtcdOptions``, which ``BaseUserData`` cannot override."""
 
     def build_etcd_environment(
         self, data_dir: str = "/var/lib/etcd/default", folder: str = INSTANCE_CONFIG_DIR
@@ -448,6 +454,7 @@ class MemberSpec:
             "ETCD_INITIAL_CLUSTER_TOKEN": self.token,
             **(self._build_tls_environment(folder) if self.ca_certificate else {}),
             **dict(self.settings),
+            **dict(self.option_variables),
         }
 
     def _build_tls_environment(self, folder: str) -> dict[str, str]:
@@ -464,6 +471,7 @@ class MemberSpec:
         crl_path = f"{folder}/{CRL_FILE}"
         return {
             **{f"ETCD_{name}": value for name, value in common.items()},
+            "ETCD_CLIENT_CERT_AUTH": str(self.client_cert_auth).lower(),
             "ETCD_CLIENT_CRL_FILE": crl_path,
             **{f"ETCD_PEER_{name}": value for name, value in common.items()},
             "ETCD_PEER_CRL_FILE": crl_path,

@@ -18,7 +18,11 @@ from functools import cache
 from typing import TypeVar
 
 from etcd_resize.aws import Forbidden, call_with_retries
-from etcd_resize.cloudformation.member_spec import build_member_spec, choose_etcd_source
+from etcd_resize.cloudformation.member_spec import (
+    build_member_spec,
+    choose_etcd_source,
+    collect_user_configuration,
+)
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
@@ -35,6 +39,7 @@ from etcd_resize.engine.stack import (
 )
 from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
 from etcd_resize.etcd import releases
+from etcd_resize.etcd.options import check_version_has_options
 from etcd_resize.instance import base_user_data, userdata
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.membership import ClusterView, Identity
@@ -478,6 +483,7 @@ def _validate_and_prepare_settings(
         build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
         already_validated=bool(legacy_records),
     )
+    check_version_has_options(settings.etcd_options, spec.version)
     _check_user_data_has_no_new_problems(stack, spec, version)
     services.proxy.check_urls_reachable(_mirror_etcd_and_iter_download_urls(services, settings, spec, image))
     if settings.restore_from and not state.cluster_id:
@@ -526,7 +532,7 @@ def _check_upgrade_keeps_v2_api(
     if serving_members and loses_v2_api:
         raise v2_api.build_upgrade_error(serving_members)
     return v2_api.build_v2_api_loss_warning(
-        serving_members, new_version, userdata.decode_user_data_and_strip_comments(settings.base_user_data)
+        serving_members, new_version, collect_user_configuration(settings)
     )
 
 
