@@ -1,4 +1,15 @@
 """The ``etcd-resize`` command, which operates a cluster on AWS or in the playground.
 
 The command calls AWS with the user's credentials, and the stack's Lambda functions do the work on the cluster.
+
+Each package imports only the packages below it, which import-linter enforces:
+
+    subcommands           define the arguments and the entry point of each subcommand
+    deletion              delete a stack
+    repair                repair a cluster or its stored state, and restore snapshots
+    restart, zones        restart members, or move them to another availability zone
+    access, deployment    manage the credentials of clients, and create or update stacks
+    diagnosis             observe a cluster without changing it, and choose the next command
+    compatibility         support the stacks of earlier releases
+    cloud                 call AWS
 """

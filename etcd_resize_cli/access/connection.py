@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -14,6 +13,7 @@ from botocore.exceptions import ClientError
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
 from etcd_resize_cli.access.keys import KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.config_folder import get_config_folder
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 
@@ -72,16 +72,6 @@ def read_local_certificate_files(account: Account, stack: Stack) -> list[str]:
     return (
         [file.read_text(encoding="utf-8") for file in files] if all(file.exists() for file in files) else []
     )
-
-
-def get_config_root() -> Path:
-    """Return the path ``etcd-resize`` in the user's configuration folder."""
-    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "etcd-resize"
-
-
-def get_config_folder(account: Account, name: str) -> Path:
-    """Return the path ``etcd-resize/<region>/<name>`` in the user's configuration folder."""
-    return get_config_root() / account.region / name
 
 
 def create_certificate_folder(account: Account, stack: Stack) -> Path:

@@ -19,7 +19,7 @@ from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import confirm_with_stack_name
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"

@@ -218,3 +218,11 @@ def _list_zones_offering_type(account: Account, instance_type: str) -> list[str]
             " also set ImageId=/aws/service/debian/release/13/latest/amd64"
         )
     return zones
+
+
+def list_zones_offering_instance_type(account: Account, instance_type: str) -> list[str]:
+    """List the availability zones that offer an instance type."""
+    offerings = account.client("ec2").describe_instance_type_offerings(
+        LocationType="availability-zone", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
+    )["InstanceTypeOfferings"]
+    return sorted(offering["Location"] for offering in offerings)

@@ -11,8 +11,8 @@ The following special cases cannot be separated. Each is a branch of code that c
 - Release 0.2: ``cloud.stacks`` explains a missing output or function, and ``templates`` refuses to rebuild the
   settings.
 - Release 0.4 and earlier: ``access.keys`` recognizes the old subject of the shared certificate.
-  ``diagnosis.findings`` counts all members as the stack's own, and ``diagnosis.members`` toggles the replacement
-  markers. ``repair.recovery`` refuses a recovery, and ``repair.state_repair`` skips an empty stored state.
+  ``diagnosis.findings`` counts all members as the stack's own, and ``deployment.replacement`` toggles the
+  replacement markers. ``repair.recovery`` refuses a recovery, and ``repair.state_writer`` skips an empty state.
 - Release 0.5 and earlier: ``access.connection`` recognizes a certificate folder that records no account.
   ``repair.confirmation`` and ``repair.recovery`` work without a recovery preview.
 - Release 0.6 and earlier: ``access.client_certificates`` treats the state of authentication as unknown.

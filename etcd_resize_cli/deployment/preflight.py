@@ -17,6 +17,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws.queries import list_stack_resources, parse_image
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import find_volume_size_warning
+from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
 from etcd_resize_cli.deployment import quota
@@ -144,7 +145,7 @@ def _check_instance_type_in_zones(
     ):
         return
     ec2, instance_type = account.client("ec2"), values["InstanceType"].strip()
-    zones = quota.list_zones_offering_instance_type(account, instance_type)
+    zones = networks.list_zones_offering_instance_type(account, instance_type)
     size, current_size = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
     subnets = values["SubnetIds"].split(",")
     first_new_index = (

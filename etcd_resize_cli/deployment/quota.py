@@ -18,6 +18,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize_cli import command_line
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.networks import list_zones_offering_instance_type
 from etcd_resize_cli.deployment import preview
 
 QUOTA_CODE = "L-1216C47A"
@@ -152,14 +153,6 @@ def find_single_vcpu_instance_type(account: Account, parameters: Parameters) -> 
             if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= {*offered}:
                 return candidate
     return None
-
-
-def list_zones_offering_instance_type(account: Account, instance_type: str) -> list[str]:
-    """List the availability zones that offer an instance type."""
-    offerings = account.client("ec2").describe_instance_type_offerings(
-        LocationType="availability-zone", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
-    )["InstanceTypeOfferings"]
-    return sorted(offering["Location"] for offering in offerings)
 
 
 def _read_image_architecture(account: Account, image_parameter: str) -> str:

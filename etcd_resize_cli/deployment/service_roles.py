@@ -11,73 +11,40 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from botocore.exceptions import BotoCoreError, ClientError, WaiterError
+from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
-from etcd_resize.errors import Problem
+from etcd_resize.aws import build_update_parameters, format_tags, paginate, parse_tags
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import (
+    BOUNDARY_PARAMETER,
+    OUTDATED_ROLE_PROBLEM,
+    ROLE_COMMAND,
+    ROLE_NAME,
+    ROLE_STACK_NAME,
+    ROLE_TAG_PREFIX,
+    ServiceRole,
+    describe_role,
+    find_service_role,
+)
 from etcd_resize_cli.cloud.stacks import (
     NEVER_CREATED_STATUSES,
     Stack,
-    fetch_processed_template,
     find_deleted_failed_stack,
     find_stack,
 )
-from etcd_resize_cli.compatibility.role_revision import infer_role_revision
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.diagnosis.outdated_role import (
+    is_role_outdated,
+)
 from etcd_resize_cli.errors import CommandError
 
 ROLE_TEMPLATE_NAME = "role.yaml"
-ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
-"""The names of the role and of its stack."""
-BOUNDARY_PARAMETER = "PermissionsBoundary"
-"""The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
-ROLE_COMMAND = "etcd-resize role"
-ROLE_TAG_PREFIX = "etcd-resize:"
-"""The prefix of the keys of the role's tags."""
 NO_UPDATES_MESSAGE = "No updates are to be performed"
 SECONDS_PER_MINUTE = 60
-OUTDATED_ROLE_PROBLEM = Problem(
-    "outdated",
-    f"the service role {ROLE_NAME} and its permissions boundary are older than the stack's release, so a"
-    " restore, a repair or an update can fail for lack of permissions",
-    f"run {ROLE_COMMAND}",
-    ROLE_COMMAND,
-)
-BOUNDARY_ARN_SUFFIX = ":policy/etcd-resize-functions"
-"""The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
-
-
-@dataclass(frozen=True)
-class ServiceRole:
-    """The service role of the account, as its tags describe it."""
-
-    arn: str
-    boundary: str
-    """The ARN of the policy that the roles of the Lambda functions must have as their permissions boundary."""
-    revision: int
-    """The revision of role.yaml from which the role was deployed."""
-    stack_id: str
-    """The ID of the stack that contains the role."""
-
-    @property
-    def region(self) -> str:
-        """Return the region of the stack that contains the role."""
-        return self.stack_id.split(":")[3]
-
-    def is_boundary_used_by_stack(self, stack: Stack) -> bool:
-        """Return whether the stack's Lambda functions use the permissions boundary that role.yaml creates.
-
-        That boundary is updated together with this role.
-        """
-        return (
-            self.boundary.endswith(BOUNDARY_ARN_SUFFIX)
-            and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
-        )
 
 
 @dataclass(frozen=True)
@@ -116,31 +83,6 @@ def choose_service_role(
     elif stack and missing_parameters:
         remark = "The next etcd-resize deploy gives it the role of this account"
     return RoleChoice("" if remark else role.arn, missing_parameters, remark)
-
-
-def find_service_role(account: Account) -> ServiceRole | None:
-    """Return the account's service role, or None if there is none. Raise ClientError if access is denied."""
-    description = _describe_role(account)
-    tags = parse_tags(description or {})
-    if not description or f"{ROLE_TAG_PREFIX}revision" not in tags:
-        return None  # A role of this name without the tag belongs to something else.
-    return ServiceRole(
-        description["Arn"],
-        tags[f"{ROLE_TAG_PREFIX}boundary"],
-        int(tags[f"{ROLE_TAG_PREFIX}revision"]),
-        tags[f"{ROLE_TAG_PREFIX}stack"],
-    )
-
-
-def _describe_role(account: Account) -> Mapping[str, Any] | None:
-    """Return IAM's description of the role named ``ROLE_NAME``, regardless of who created it, or None."""
-    try:
-        description: Mapping[str, Any] = account.client("iam").get_role(RoleName=ROLE_NAME)["Role"]
-    except ClientError as error:
-        if get_error_code(error) == "NoSuchEntity":
-            return None
-        raise
-    return description
 
 
 def choose_service_role_and_prepare_stack(
@@ -201,49 +143,12 @@ def _require_up_to_date_role(account: Account, role: ServiceRole, stack: Stack |
     If ``stack`` is given, the needed revision is the one that its current template requires. For a deploy,
     ``stack`` is None, and the needed revision is the one that is bundled with this command.
     """
-    if stack and _is_role_outdated(account, role, stack):
+    if stack and is_role_outdated(account, role, stack):
         raise _build_outdated_role_error()
     if not stack and role.revision < get_bundled_role_revision():
         raise CommandError(
             f"the role {ROLE_NAME} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
         )
-
-
-def get_required_role_revision(template: Mapping[str, Any]) -> int:
-    """Return the revision of the service role that a stack with this template needs."""
-    return get_declared_role_revision(template) or infer_role_revision(template)
-
-
-def get_declared_role_revision(template: Mapping[str, Any]) -> int:
-    """Return the revision of the service role that a template's metadata requires, or 0 if it declares none.
-
-    The templates of release 0.6 and earlier declare none.
-    """
-    return int(template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision") or 0)
-
-
-def _is_role_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
-    """Return whether the stack's template requires a newer revision of the service role.
-
-    Return False if the template cannot be read.
-    """
-    with suppress(BotoCoreError, ClientError):
-        return role.revision < get_required_role_revision(fetch_processed_template(account, stack.id))
-    return False
-
-
-def find_outdated_role_problem(account: Account, stack: Stack) -> Problem | None:
-    """Return a ``Problem`` if the service role is older than the stack's template requires, or else None.
-
-    The role matters only if the stack uses it or its permissions boundary. Return None if the role or the template
-    cannot be read.
-    """
-    with suppress(BotoCoreError, ClientError):
-        role = find_service_role(account)
-        is_used = role and (stack.options.get("RoleARN") == role.arn or role.is_boundary_used_by_stack(stack))
-        if role and is_used and _is_role_outdated(account, role, stack):
-            return OUTDATED_ROLE_PROBLEM
-    return None
 
 
 def _build_outdated_role_error() -> CommandError:
@@ -335,7 +240,7 @@ def create_or_update_role(
     echo(f"{'updating' if stack else 'creating'} the service role {ROLE_NAME}, which takes half a minute")
     # If the role was deleted by hand, CloudFormation still considers it complete. Remove it from the template
     # first, so that the next update recreates it. Keep the boundary, which all clusters need in the meantime.
-    if stack and _describe_role(account) is None:
+    if stack and describe_role(account) is None:
         body = {name: part for name, part in template.items() if name != "Outputs"}
         body["Resources"] = {"Boundary": template["Resources"]["Boundary"]}
         _deploy_role_stack(role_account, stack, requested, template["Parameters"], json.dumps(body))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import networks, uploads
+from etcd_resize_cli.cloud import networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     REVIEW_STATUS,
@@ -44,14 +44,14 @@ def upload_release_and_generate_terraform_config(
             "ClusterSize": str(release_files.load_template()["Parameters"]["ClusterSize"]["Default"]),
             **network,
         }
-    role, options = service_roles.find_service_role(account), dict(stack.options if stack else {})
+    role, options = roles.find_service_role(account), dict(stack.options if stack else {})
     choice = service_roles.choose_service_role(role, "", stack, parameters)
     uses_role = role and role.arn == (choice.role or options.get("RoleARN"))
     if (not role and "RoleARN" not in options) or (
         role and uses_role and role.revision < service_roles.get_bundled_role_revision()
     ):
         raise CommandError(
-            f"the configuration needs the service role of this release: run {service_roles.ROLE_COMMAND}"
+            f"the configuration needs the service role of this release: run {roles.ROLE_COMMAND}"
         )
     if stack and choice.parameters:
         raise CommandError(

@@ -9,7 +9,7 @@ from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.planning import v2_api
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 
 
@@ -74,7 +74,7 @@ def append_checksum_to_version_if_needed(
     source = f"{releases.RELEASE_URL_TEMPLATE.format(version=name)}/{releases.CHECKSUMS_FILE}"
     checksums_by_architecture, architecture = (
         published.fetch_checksums(name),
-        members.get_cpu_architecture(account, stack),
+        replacement.get_cpu_architecture(account, stack),
     )
     if architecture not in checksums_by_architecture:
         raise CommandError(

@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from etcd_resize.errors import Problem
+from etcd_resize_cli.cloud import config_folder
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.errors import CommandError
 
 HISTORY_RETENTION_SECONDS = 3600.0
 """How long a run is remembered. After this time, the same problem may have a new cause."""
@@ -66,3 +69,12 @@ class CommandHistory:
         with suppress(OSError):
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._file.write_text(json.dumps([problem_kinds, [*runs.items()]]), encoding="utf-8")
+
+
+def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:
+    """Record a command line and its error message in the stack's local command history.
+
+    ``etcd-resize status`` reads the history, so that it does not suggest a command again that did not help.
+    """
+    with suppress(CommandError):  # No region is configured.
+        CommandHistory(config_folder.get_config_folder(account, name)).record_run(command_line, error)

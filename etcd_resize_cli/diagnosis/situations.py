@@ -8,17 +8,16 @@ from dataclasses import replace
 
 from etcd_resize import errors
 from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud import monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
-from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.diagnosis import findings, members, slow_members, summary
+from etcd_resize_cli.diagnosis import findings, members, outdated_role, slow_members, summary
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import resource_inventory
-from etcd_resize_cli.zones import survey
 
 WARM_UP_SECONDS = 10.0
 """How long a member may respond slowly after a start or an election."""
@@ -58,7 +57,7 @@ def fetch_json_status_report(account: Account, stack: Stack) -> findings.HealthR
     with ThreadPoolExecutor() as pool:
         report_future = pool.submit(fetch_health_report, account, stack, test_write=True)
         placement_future = pool.submit(survey.try_fetch_instances_and_layout, account, stack)
-        role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
+        role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
         resource_problems = resource_inventory.take_inventory(account, stack).list_problems(stack.status)
     health = {} if resource_problems and report_future.exception() else report_future.result()
     if texts := [*map(str, resource_problems)]:
@@ -98,9 +97,9 @@ def observe_cluster(
     with ThreadPoolExecutor() as pool:
         instances_future = pool.submit(members.list_instances, account, stack)
         layout_future = pool.submit(lambda: survey.prefetch_layout(account, stack, instances_future.result()))
-        alarms_future = pool.submit(members.list_firing_alarms, account, stack)
-        schedules_future = pool.submit(members.list_disabled_schedules, account, stack)
-        role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
+        alarms_future = pool.submit(monitoring.list_firing_alarms, account, stack)
+        schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)
+        role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
         try:
             poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS)

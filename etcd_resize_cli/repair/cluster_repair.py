@@ -15,18 +15,19 @@ from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.rules import choose_next_leader
-from etcd_resize_cli.cloud import image_parameter
+from etcd_resize_cli.cloud import image_parameter, instance_power, monitoring
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
-from etcd_resize_cli.diagnosis import findings, members, slow_members
+from etcd_resize_cli.diagnosis import findings, slow_members
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.diagnosis.report_problems import list_affected_members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import fencing
-from etcd_resize_cli.repair.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair.resource_inventory import Inventory
-from etcd_resize_cli.repair.state_repair import Repair, StoredState
+from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair import fencing, member_stacks
+from etcd_resize_cli.repair.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state_repair import Repair
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 TERMINATION_TIMEOUT_SECONDS = 600.0
@@ -113,7 +114,7 @@ def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[R
 
     If the renewal fails again, the repair raises the function's error message.
     """
-    if not (alarm := members.list_firing_alarms(account, stack).get(findings.PROVIDER_ERRORS_ALARM)):
+    if not (alarm := monitoring.list_firing_alarms(account, stack).get(findings.PROVIDER_ERRORS_ALARM)):
         return
 
     def renew_and_reset_alarm() -> None:
@@ -171,7 +172,7 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
     The instances must go first, because a stack cannot delete a network interface that is in use.
     """
     ec2 = account.client("ec2")
-    members.disable_instance_protection(ec2, instances)
+    instance_power.disable_instance_protection(ec2, instances)
     addresses = {
         instance.get("PrivateIpAddress") for instance in find_instances(ec2, {"instance-id": instances})
     }
@@ -187,7 +188,7 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
         raise CommandError(
             f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
         )
-    members.delete_orphaned_member_stacks(account, stack)
+    member_stacks.delete_orphaned_member_stacks(account, stack)
     # After a replacement, the member's stack still exists, but has dropped the interface that it could not delete.
     filters = [{"Name": f"tag:{PROVIDER_TAG}", "Values": [stack.get_output("Provider")]}]
     for interface in paginate(ec2, "describe_network_interfaces", "NetworkInterfaces", Filters=filters):
@@ -202,7 +203,7 @@ def _move_leadership_away(
 
     Do nothing if that member has lost the leadership while the user was asked for confirmation.
     """
-    gateway = StoredState(account, stack).connect_to_cluster()
+    gateway = ClusterConnection(account, stack).connect_to_cluster()
     voters = {format_hex_id(member.id): member for member in gateway.view().voters}
     leader = voters.pop(slow_leader_id, None)
     if leader is None or any(member.health.leader == member.id for member in voters.values()):
@@ -222,7 +223,7 @@ def _remove_member_and_disarm_corrupt_alarm(account: Account, stack: Stack, memb
 
     The proxy function refuses the removal if the remaining members would have no quorum.
     """
-    gateway = StoredState(account, stack).connect_to_cluster()
+    gateway = ClusterConnection(account, stack).connect_to_cluster()
     view = gateway.view()
     for member in view.members:
         if format_hex_id(member.id) == member_id:

@@ -9,12 +9,12 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import format_tags
 from etcd_resize.planning.fencing import ABANDONED_TAG
+from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.diagnosis import findings, members
+from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
 from etcd_resize_cli.repair.state_repair import Repair
-from etcd_resize_cli.zones import power_failures
-from etcd_resize_cli.zones.findings import STOP_TIMEOUT_SECONDS
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""
@@ -33,7 +33,7 @@ def permit_automatic_stop(account: Account, instances: Collection[MemberInstance
     for instance in instances:
         try:
             ec2.create_tags(Resources=[instance.id], Tags=format_tags({ABANDONED_TAG: "true"}))
-            members.set_stop_protection(ec2, instance.id, is_enabled=False)
+            instance_power.set_stop_protection(ec2, instance.id, is_enabled=False)
         except (BotoCoreError, ClientError) as error:
             yield (
                 f"The stack may be unable to stop {instance.label} by itself ({error}). Run etcd-resize repair as soon"
@@ -70,7 +70,7 @@ def _stop_abandoned_instances(
 
     def try_stop(instance: MemberInstance) -> bool:
         try:
-            members.stop_instance(account, instance.id, choose_stop_timeout(instance, failed_zones))
+            instance_power.stop_instance(account, instance.id, choose_stop_timeout(instance, failed_zones))
         except (ClientError, WaiterError) as error:
             if not power_failures.classify_error(error):
                 raise

@@ -13,15 +13,16 @@ from rich.console import Console
 
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import InstanceStatus
+from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
+from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.repair import fencing
+from etcd_resize_cli.repair.cluster_connection import create_etcd_proxy_client
 from etcd_resize_cli.repair.progress import show_progress
-from etcd_resize_cli.repair.state_repair import create_etcd_proxy_client
-from etcd_resize_cli.zones import power_failures, survey
 
 
 class InstanceControl:
@@ -51,7 +52,7 @@ class InstanceControl:
 
         def try_restart(instance: MemberInstance) -> bool:
             return self._try_stop(instance, failed_zones) and self._try_ec2_action(
-                "start", instance, lambda: members.start_instance(self._account, instance.id)
+                "start", instance, lambda: instance_power.start_instance(self._account, instance.id)
             )
 
         failed_zones = self._list_failed_zones()
@@ -96,7 +97,7 @@ class InstanceControl:
         """Stop an instance, and return whether it has stopped."""
         timeout = fencing.choose_stop_timeout(instance, failed_zones)
         return self._try_ec2_action(
-            "stop", instance, lambda: members.stop_instance(self._account, instance.id, timeout)
+            "stop", instance, lambda: instance_power.stop_instance(self._account, instance.id, timeout)
         )
 
     def _try_ec2_action(self, verb: str, instance: MemberInstance, action: Callable[[], None]) -> bool:

@@ -21,16 +21,15 @@ from rich.console import Console
 from etcd_resize.aws import build_update_parameters
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.records import parse_stack_name
-from etcd_resize_cli.cloud import uploads
+from etcd_resize_cli.cloud import resource_inventory, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, Inventory, StackResource
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, find_stack, get_stack
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import resource_inventory
-from etcd_resize_cli.repair.resource_inventory import REPAIR_METADATA_KEY, Inventory, StackResource
 
 DEPENDENT_RESOURCE_TYPES = {
     "AWS::Lambda::Permission",

@@ -14,7 +14,9 @@ from rich.console import Console
 
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
 from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
@@ -24,18 +26,18 @@ from etcd_resize_cli.cloud.stacks import (
     invoke_function,
 )
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
-from etcd_resize_cli.deployment import failure_report, service_roles
+from etcd_resize_cli.deployment import failure_report, replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import members, situations
+from etcd_resize_cli.diagnosis import outdated_role, situations
 from etcd_resize_cli.diagnosis.findings import HealthReport, Situation
+from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, missing_resources, resource_inventory, state_repair
+from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair import cluster_repair, missing_resources, state_repair
+from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.progress import show_progress
-from etcd_resize_cli.repair.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair.resource_inventory import Inventory
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
-from etcd_resize_cli.zones import survey
 
 
 class StackOperations:
@@ -65,7 +67,7 @@ class StackOperations:
 
         This is not an error, because an older revision does not prove that a needed permission is missing.
         """
-        if problem := service_roles.find_outdated_role_problem(self.account, self.stack):
+        if problem := outdated_role.find_outdated_role_problem(self.account, self.stack):
             self.console.print(f"Warning: {problem}")
 
     # --- Observation ---
@@ -131,7 +133,7 @@ class StackOperations:
     def take_last_snapshot(self) -> None:
         """Take a snapshot of the working cluster that never expires, and print its location."""
         with show_progress(self.console, "taking the last snapshot"):
-            state_repair.StoredState(self.account, self.stack).take_snapshot()
+            ClusterConnection(self.account, self.stack).take_snapshot()
 
     def describe_snapshot(self, uri: str) -> str:
         """Return a line with the time and the URI of a snapshot. Raise CommandError if it cannot be read."""
@@ -176,7 +178,7 @@ class StackOperations:
             stack, parameters = get_cluster_stack(account, stack.name), dict[str, str]()
             if lost_members:
                 names = [] if lost_members == "all" else lost_members.split(", ")
-                parameters = members.build_replacement_parameters(account, stack, names)
+                parameters = replacement.build_replacement_parameters(account, stack, names)
             missing_resources.recreate_resources(
                 account,
                 stack,

@@ -38,8 +38,8 @@ from etcd_resize_cli.cloud.stacks import (
     require_cluster_stack,
 )
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair import prefix_restore_texts as texts
-from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 
 FULL_RESTORE_OPTIONS = ("leases", "abandon", "role_arn", "tag", "notification_arn", "termination_protection")
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""

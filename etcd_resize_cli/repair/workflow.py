@@ -19,6 +19,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
 from etcd_resize_cli.diagnosis import findings, slow_members, summary
 from etcd_resize_cli.diagnosis.findings import Situation
@@ -28,7 +29,6 @@ from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.repair.state_repair import Repair
 
 

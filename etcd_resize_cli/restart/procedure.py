@@ -10,6 +10,7 @@ from rich.console import Console
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from etcd_resize_cli.cloud import instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
@@ -111,7 +112,7 @@ def _restart_instances(account: Account, instances: Collection[str], user_data: 
     """Restart the instances with these IDs concurrently."""
     with ThreadPoolExecutor(len(instances)) as pool:
         restarts = [
-            pool.submit(members.stop_and_start_instance, account, instance, user_data)
+            pool.submit(instance_power.stop_and_start_instance, account, instance, user_data)
             for instance in instances
         ]
     for restart in restarts:

@@ -18,10 +18,10 @@ from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.diagnosis.zones import survey
+from etcd_resize_cli.diagnosis.zones.findings import has_critical_zone
+from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.zones import survey
-from etcd_resize_cli.zones.findings import has_critical_zone
-from etcd_resize_cli.zones.placement import Layout, find_critical_zone
 
 CLEANUP_TIMEOUT_SECONDS = 300.0
 """How long a move waits for CloudFormation to delete the old instances. They may be in a zone that has failed."""

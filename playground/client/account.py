@@ -590,7 +590,7 @@ class Account(StackReader):
 
         Wait up to a minute for EC2 to confirm the change.
         """
-        from etcd_resize_cli.diagnosis.members import disable_instance_protection  # noqa: PLC0415 - it imports boto3
+        from etcd_resize_cli.cloud.instance_power import disable_instance_protection  # noqa: PLC0415 - it imports boto3
 
         disable_instance_protection(self.client("ec2"), instances)
 

@@ -35,13 +35,12 @@ from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import parse_host
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud import networks, resource_inventory, roles
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_stack
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, read_vcpu_quota_usage
-from etcd_resize_cli.repair import resource_inventory
 from playground.client.account import INVOKE_TIMEOUT_SECONDS, PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
@@ -143,7 +142,7 @@ class Trial(StackReader):
             configuration = {"CreateBucketConfiguration": location} if location else {}
             self.client("s3").create_bucket(Bucket=self._bucket, **configuration)
         with self._time_phase("create the service role"):
-            self._has_created_role = service_roles.find_service_role(self._cli_account) is None
+            self._has_created_role = roles.find_service_role(self._cli_account) is None
             role = service_roles.create_or_update_role(self._cli_account, [], self._echo)
         self._observe_quota_and_image_size()
         self._start_credential_expiry_probe()

@@ -6,13 +6,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.deployment import preflight
 from tests.support.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True)
 def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_roles, "find_service_role", lambda _: None)
+    monkeypatch.setattr(roles, "find_service_role", lambda _: None)
 
 
 @pytest.fixture(autouse=True)

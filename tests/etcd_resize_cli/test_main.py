@@ -16,12 +16,12 @@ from types import SimpleNamespace
 import pytest
 from botocore.exceptions import EndpointConnectionError, NoCredentialsError
 
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, build_parser, main
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import status as status_command
 from scripts import release
 from tests.support.etcd import UnmanagedCluster
 
@@ -56,7 +56,7 @@ def test_error_message_reminds_to_repeat_the_stack_option(
     def fail_status(*_: object) -> int:
         raise CommandError("it failed: run etcd-resize repair")
 
-    monkeypatch.setattr(commands, "status", fail_status)
+    monkeypatch.setattr(status_command, "run", fail_status)
     assert main(["status", "--stack", "staging"]) == 1
     assert capsys.readouterr().err.endswith("repair\nAdd --stack staging to this command, too.\n")
 
@@ -182,7 +182,7 @@ def test_boto3_errors_include_advice(
     def raise_aws_error(*_: object) -> int:
         raise error
 
-    monkeypatch.setattr(commands, "status", raise_aws_error)
+    monkeypatch.setattr(status_command, "run", raise_aws_error)
     assert main(["status"]) == 1
     assert advice in capsys.readouterr().err
 

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError, LoginRefreshRequired
 
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli import commands
+from etcd_resize_cli.subcommands import delete as delete_command
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ def test_expired_credentials_are_not_reported_as_a_failed_change(
     def delete(*_: object) -> int:
         raise error
 
-    monkeypatch.setattr(commands, "delete", delete)
+    monkeypatch.setattr(delete_command, "run", delete)
     assert command.main(["delete", "--region", "eu-west-1"]) == 1
     printed = capsys.readouterr().err
     assert "sign in again" in printed

@@ -15,6 +15,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize_cli import __main__ as command
+from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import preflight, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -48,7 +49,7 @@ def get_deploy_error(account: Account, playground: Playground, name: str, **requ
 def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
     account: Account, playground: Playground, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    world, had_role = World(playground, "limited"), service_roles.find_service_role(account)
+    world, had_role = World(playground, "limited"), roles.find_service_role(account)
     with world.inject_fault("vcpus", "5"), world.inject_fault("not-offered", "t4g.small us-east-1b"):
         zone, quota, *_ = get_deploy_error(account, playground, "limited").splitlines()
         assert quota.startswith(

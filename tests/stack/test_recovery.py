@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.cloud import instance_power
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -35,7 +35,7 @@ def terminate_members(world: World, numbers: Iterable[int]) -> None:
         world.playground.client("ec2"),
         [world.get_machine(number).instance for number in numbers],
     )
-    members.disable_instance_protection(ec2, instances)
+    instance_power.disable_instance_protection(ec2, instances)
     ec2.terminate_instances(InstanceIds=instances)
 
 
@@ -153,6 +153,6 @@ def test_leftover_member_stack_does_not_block_deletion(
     second = world.get_machine(2)
     with keep_instance_protected(world, 2):
         world.resize(1)
-    members.disable_instance_protection(playground.client("ec2"), [second.instance])
+    instance_power.disable_instance_protection(playground.client("ec2"), [second.instance])
     desk.run_commands(["etcd-resize delete --yes"])
     assert (world.machines, world.exists) == ([], False)

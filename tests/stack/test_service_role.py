@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.release_files import read_template_text
 from playground.client.local import Playground
@@ -104,21 +105,15 @@ def build_release_0_4(playground: Playground, folder: Path) -> Path:
 def create_old_role(playground: Playground) -> None:
     """Create the service role as an earlier release did."""
     client = playground.client("cloudformation")
-    change = (
-        client.update_stack
-        if playground.describe_stack(service_roles.ROLE_STACK_NAME)
-        else client.create_stack
-    )
+    change = client.update_stack if playground.describe_stack(roles.ROLE_STACK_NAME) else client.create_stack
     template = ROLE_REVISION_PATTERN.sub("1", read_template_text(service_roles.ROLE_TEMPLATE_NAME))
-    change(
-        StackName=service_roles.ROLE_STACK_NAME, TemplateBody=template, Capabilities=["CAPABILITY_NAMED_IAM"]
-    )
-    playground.wait_for_stack_operation(service_roles.ROLE_STACK_NAME)
+    change(StackName=roles.ROLE_STACK_NAME, TemplateBody=template, Capabilities=["CAPABILITY_NAMED_IAM"])
+    playground.wait_for_stack_operation(roles.ROLE_STACK_NAME)
 
 
 def delete_role_by_hand(playground: Playground) -> None:
     """Delete the service role, but not its stack."""
-    iam, name = playground.client("iam"), {"RoleName": service_roles.ROLE_NAME}
+    iam, name = playground.client("iam"), {"RoleName": roles.ROLE_NAME}
     for attached in iam.list_attached_role_policies(**name)["AttachedPolicies"]:
         iam.detach_role_policy(**name, PolicyArn=attached["PolicyArn"])
     for policy in iam.list_role_policies(**name)["PolicyNames"]:

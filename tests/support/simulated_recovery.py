@@ -30,12 +30,12 @@ from etcd_resize.planning.recovery import parse_snapshot_time
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.resource_inventory import Inventory, StackResource
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from tests.support import events
 from tests.support.fake_clock import FakeClock

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from etcd_resize_cli.zones.placement import Layout, Network, Subnet
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet
 
 
 def build_layout(

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import bundles, client_certificates, connection, etcd_users
 from tests.etcd_resize_cli.access.test_etcd_users import STACK
@@ -31,7 +30,8 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
         return {**issued, "Authentication": "enabled", "Others": ""}
 
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
+    for name in ("client", "connect", "user"):
+        monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
     for module in (client_certificates, etcd_users):
         monkeypatch.setattr(module, "invoke_function_or_require_upgrade", invoke)

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import etcd_users
 from etcd_resize_cli.access.secrets_manager import SecretVersion
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import user as user_command
 
 STACK = Stack(
     "etcd",
@@ -43,7 +43,7 @@ class FakeSecretsManager:
 def manager(monkeypatch: pytest.MonkeyPatch) -> FakeSecretsManager:
     created = FakeSecretsManager()
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
+    monkeypatch.setattr(user_command, "get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr("etcd_resize_cli.cloud.account.Account._create_client", lambda *_: created)
     return created
 

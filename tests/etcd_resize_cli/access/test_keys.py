@@ -13,12 +13,12 @@ import pytest
 import yaml
 
 from etcd_resize.maintenance import client_certificates as applications
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import client_certificates, connection, etcd_users
 from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis import command_history
 from etcd_resize_cli.errors import CommandError
 from tests.support.events import STATE_PREFIX
 from tests.unit.maintenance.test_client_certificates import invoke_action
@@ -46,8 +46,9 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
-    monkeypatch.setattr(commands, "record_command_run", lambda *_: None)
+    for name in ("client", "connect", "user"):
+        monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
+    monkeypatch.setattr(command_history, "record_command_run", lambda *_: None)
     monkeypatch.setattr(
         connection,
         "download_shared_bundle_file",

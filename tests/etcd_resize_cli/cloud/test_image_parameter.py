@@ -10,11 +10,11 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize_cli.cloud import image_parameter
+from etcd_resize_cli.cloud import image_parameter, resource_inventory
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, resource_inventory
+from etcd_resize_cli.repair import cluster_repair
 
 IMAGE = "ami-0123456789abcdef0"
 DENIED = ClientError({"Error": {"Code": "AccessDeniedException"}}, "Call")

@@ -69,17 +69,17 @@ def test_a_subnet_without_a_visible_route_table_is_not_taken_for_private() -> No
 def test_a_repair_skips_a_member_whose_nested_stack_was_never_created() -> None:
     member = {"LogicalResourceId": "Member2", "ResourceType": "AWS::CloudFormation::Stack"}
     account = build_account({"StackResourceSummaries": [{**member, "ResourceStatus": "CREATE_FAILED"}]})
-    assert state_repair.StoredState(account, WITH_BUCKET)._desired_members == ()
+    assert state_repair.StoredState(account, WITH_BUCKET)._cluster.desired_members == ()
 
 
 def test_a_repair_says_that_ec2_has_forgotten_an_instance_or_an_image() -> None:
     account = build_account({"Reservations": []})
     account.client().describe_images.return_value = {"Images": []}
     stored = state_repair.StoredState(account, WITH_BUCKET)
-    stored._settings_properties = {"ImageId": "ami-1"}
+    stored._cluster.settings_properties = {"ImageId": "ami-1"}
     with pytest.raises(
         CommandError, match="instance i-1 cannot be written again, because EC2 no longer describes it"
     ):
-        stored._describe_instance("i-1")
+        stored._writer._describe_instance("i-1")
     with pytest.raises(CommandError, match="EC2 no longer shows the image ami-1"):
-        stored._rebuild_and_write_settings()
+        stored._writer.rebuild_and_write_settings()

@@ -14,13 +14,16 @@ import pytest
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import restore as restore_command
+from etcd_resize_cli.subcommands import upgrade as upgrade_command
+from etcd_resize_cli.subcommands.parsers import load_subcommand
 
 STACK = {"StackName": "etcd", "StackId": "arn:etcd", "CreationTime": datetime.now(UTC)}
 FAILED_STACK_PARAMETERS = {
@@ -233,13 +236,13 @@ def test_restore_accepts_parameters_only_for_a_new_stack(
     status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cloud, deployed = FakeCloudFormation(status), []
-    monkeypatch.setattr(commands, "_upload_and_deploy", lambda _, words: deployed.append(words))
+    monkeypatch.setattr(restore_command, "upload_and_deploy", lambda _, words: deployed.append(words))
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", "ClusterSize=3"])
     if status == "UPDATE_COMPLETE":
         with pytest.raises(CommandError, match="the stack etcd exists, and a restore keeps its parameters"):
-            commands.restore(cast("Account", cloud), "etcd", arguments)
+            restore_command.run(cast("Account", cloud), "etcd", arguments)
     else:
-        commands.restore(cast("Account", cloud), "etcd", arguments)
+        restore_command.run(cast("Account", cloud), "etcd", arguments)
     assert deployed == (
         [] if status == "UPDATE_COMPLETE" else [["RestoreFrom=s3://bucket/last.db", "ClusterSize=3"]]
     )
@@ -250,14 +253,14 @@ def test_restore_reports_completion_except_in_dry_run(
     options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
-        commands,
+        restore_command,
         "Recovery",
         lambda *_, **__: SimpleNamespace(
             restore_snapshot=lambda *_, **__: "", replace_lost_members=lambda _: None
         ),
     )
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
-    commands.restore(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
+    restore_command.run(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
     assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)
 
 
@@ -265,7 +268,7 @@ def test_restore_reports_completion_except_in_dry_run(
 def test_cluster_changes_are_refused_after_failed_creation(typed: str) -> None:
     arguments = build_parser().parse_args(typed.split())
     with pytest.raises(CommandError, match="the first deploy of etcd failed: etcd-resize why says why"):
-        getattr(commands, arguments.command)(cast("Account", FakeCloudFormation()), "etcd", arguments)
+        load_subcommand(arguments.command).run(cast("Account", FakeCloudFormation()), "etcd", arguments)
 
 
 @pytest.mark.parametrize(("version", "step_count"), [("3.7.4", 2), ("3.6.17", 1)])
@@ -277,12 +280,12 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     changer = SimpleNamespace(
         echo=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
     )
-    monkeypatch.setattr(commands.upgrade_checks, "fetch_health_report", lambda *_: {})
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
-    monkeypatch.setattr(commands, "_build_changer_with_role", lambda *_: changer)
-    monkeypatch.setattr(commands.members, "build_replacement_parameters", lambda *_: {"Members": "green"})
+    monkeypatch.setattr(upgrade_command.upgrade_checks, "fetch_health_report", lambda *_: {})
+    monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(upgrade_command, "build_changer_with_role", lambda *_: changer)
+    monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {"Members": "green"})
     arguments = build_parser().parse_args(["upgrade", version, "--dry-run"])
-    assert commands.upgrade(cast("Account", None), "etcd", arguments) == 0
+    assert upgrade_command.run(cast("Account", None), "etcd", arguments) == 0
     plan = f"Step 1 of {step_count}: etcd 3.6.17"
     assert updates == [({"EtcdVersion": "3.6.17", "Members": "green"}, plan)]
 

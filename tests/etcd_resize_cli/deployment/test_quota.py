@@ -12,12 +12,16 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli import command_line, commands
+from etcd_resize_cli import command_line
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import change_sets, preflight, release_template, service_roles
+from etcd_resize_cli.deployment import change_sets, preflight, release_template, replacement, service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import operations
+from etcd_resize_cli.subcommands import resize as resize_command
+from etcd_resize_cli.subcommands import restore as restore_command
+from etcd_resize_cli.subcommands import stack_changes
+from etcd_resize_cli.subcommands.parsers import load_subcommand
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
@@ -113,13 +117,17 @@ def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     for module, name in (
         (change_sets, "find_stack"),
         (change_sets, "find_deleted_failed_stack"),
-        (commands, "find_stack"),
+        (restore_command, "find_stack"),
         (preflight, "find_stack"),
     ):
         monkeypatch.setattr(module, name, lambda *_: None)
-    monkeypatch.setattr(commands.release_files, "get_or_build_release_folder", lambda: None)
-    monkeypatch.setattr(commands.lease_preview, "download_snapshot_and_print_lease_preview", lambda *_: None)
-    monkeypatch.setattr(commands.uploads, "upload_release", lambda *arguments: recorded.append(arguments))
+    monkeypatch.setattr(stack_changes.release_files, "get_or_build_release_folder", lambda: None)
+    monkeypatch.setattr(
+        restore_command.lease_preview, "download_snapshot_and_print_lease_preview", lambda *_: None
+    )
+    monkeypatch.setattr(
+        stack_changes.uploads, "upload_release", lambda *arguments: recorded.append(arguments)
+    )
     return recorded
 
 
@@ -134,15 +142,16 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
         "choose_service_role_and_prepare_stack",
         lambda changer, requested=None: (changer, requested),
     )
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: found)
-    monkeypatch.setattr(commands, "_require_healthy_voters", lambda *_: None)
-    monkeypatch.setattr(commands.members, "_read_stored_settings", lambda *_: None)
+    for name in ("resize", "replace", "upgrade"):
+        monkeypatch.setattr(load_subcommand(name), "get_cluster_stack", lambda *_: found)
+    monkeypatch.setattr(resize_command, "_require_healthy_voters", lambda *_: None)
+    monkeypatch.setattr(replacement, "_read_stored_settings", lambda *_: None)
     return found
 
 
 def run(account: FakeAccount, line: str) -> None:
     arguments = command._parse_arguments(shlex.split(line)[1:])
-    getattr(commands, arguments.command)(account, "etcd", arguments)
+    load_subcommand(arguments.command).run(account, "etcd", arguments)
 
 
 def refusal(account: FakeAccount, line: str) -> str:

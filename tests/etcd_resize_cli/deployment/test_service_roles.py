@@ -12,15 +12,11 @@ from rich.console import Console
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.service_roles import (
-    RoleChoice,
-    ServiceRole,
-    choose_service_role,
-    format_no_role_warning,
-)
+from etcd_resize_cli.deployment.service_roles import RoleChoice, choose_service_role, format_no_role_warning
 from etcd_resize_cli.errors import CommandError
 
 BOUNDARY_ARN = "arn:aws:iam::123456789012:policy/etcd-resize-functions"

@@ -15,12 +15,13 @@ from etcd_resize.aws import format_tags
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud.roles import OUTDATED_ROLE_PROBLEM
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role_problem
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
+from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery

@@ -9,10 +9,11 @@ from typing import Any, cast
 import pytest
 import yaml
 
+from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.deployment.service_roles import ServiceRole
 from etcd_resize_cli.templates import TemplateLoader
 
 ROLE_ARN = "arn:aws:iam::123456789012:role/etcd-resize"
@@ -31,9 +32,9 @@ def test_role_is_recreated_if_only_its_stack_is_left(monkeypatch: pytest.MonkeyP
         )
 
     client = SimpleNamespace(update_stack=lambda **request: updates.append(request))
-    stack = Stack(service_roles.ROLE_STACK_NAME, "id", "CREATE_COMPLETE", {"ManagedPolicyArns": "arn"}, {})
+    stack = Stack(roles.ROLE_STACK_NAME, "id", "CREATE_COMPLETE", {"ManagedPolicyArns": "arn"}, {})
     monkeypatch.setattr(service_roles, "find_service_role", look_up)
-    monkeypatch.setattr(service_roles, "_describe_role", lambda _: None)
+    monkeypatch.setattr(service_roles, "describe_role", lambda _: None)
     monkeypatch.setattr(service_roles, "find_stack", lambda *_: stack)
     monkeypatch.setattr(service_roles, "_wait_for_stack", lambda *_: None)
     account = cast("Account", SimpleNamespace(client=lambda _: client))

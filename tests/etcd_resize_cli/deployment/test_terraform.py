@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
+from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import hcl, service_roles, terraform
-from etcd_resize_cli.deployment.service_roles import ServiceRole
 from etcd_resize_cli.errors import CommandError
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ def test_configuration_is_refused_if_its_first_apply_would_fail(
 ) -> None:
     monkeypatch.setattr(terraform, "find_stack", lambda *_: stack)
     monkeypatch.setattr(terraform, "require_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(service_roles, "find_service_role", lambda _: role)
+    monkeypatch.setattr(roles, "find_service_role", lambda _: role)
     with pytest.raises(CommandError, match=remedy):
         terraform.upload_release_and_generate_terraform_config(
             cast("Account", SimpleNamespace()), "etcd", vpc, print

@@ -8,13 +8,12 @@ from typing import cast
 import pytest
 
 from etcd_resize.etcd import releases
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import upgrade_checks
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.deployment import replacement, upgrade_checks
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import upgrade as upgrade_command
 
 CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
 CHECKSUMS_URL = "https://github.com/etcd-io/etcd/releases/download/v3.7.99/SHA256SUMS"
@@ -27,7 +26,7 @@ def _github(monkeypatch: pytest.MonkeyPatch) -> None:
         upgrade_checks.published, "fetch_checksums", lambda version: {"3.7.99": CHECKSUMS}[version]
     )
     monkeypatch.setattr(upgrade_checks.published, "fetch_newer_releases", lambda _: {"3.7.99": CHECKSUMS})
-    monkeypatch.setattr(members, "get_cpu_architecture", lambda *_: "arm64")
+    monkeypatch.setattr(replacement, "get_cpu_architecture", lambda *_: "arm64")
 
 
 def run_upgrade(
@@ -41,13 +40,16 @@ def run_upgrade(
         versions.append(parameters["EtcdVersion"])
         return before
 
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
     monkeypatch.setattr(
-        commands, "_build_changer_with_role", lambda *_: SimpleNamespace(echo=messages.append, update=update)
+        upgrade_command,
+        "build_changer_with_role",
+        lambda *_: SimpleNamespace(echo=messages.append, update=update),
     )
-    monkeypatch.setattr(commands.members, "build_replacement_parameters", lambda *_: {"Members": "green"})
+    monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {"Members": "green"})
     assert (
-        commands.upgrade(cast("Account", None), "etcd", build_parser().parse_args(command_line.split())) == 0
+        upgrade_command.run(cast("Account", None), "etcd", build_parser().parse_args(command_line.split()))
+        == 0
     )
     return versions, messages
 
@@ -93,7 +95,7 @@ def test_explicit_checksum_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> 
 def test_upgrade_without_a_checksum_is_refused(
     typed: str, dialect: str, architecture: str, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(members, "get_cpu_architecture", lambda *_: architecture)
+    monkeypatch.setattr(replacement, "get_cpu_architecture", lambda *_: architecture)
     with pytest.raises(CommandError) as refused:
         run_upgrade(monkeypatch, typed, dialect)
     assert reason in str(refused.value)
@@ -110,9 +112,9 @@ def test_upgrade_is_refused_if_etcd_comes_from_a_mirror(mirror: str, monkeypatch
     stack = Stack(
         "etcd", "arn:etcd", "UPDATE_COMPLETE", {mirror: "https://a.example"}, {"EtcdVersion": "3.6.17"}
     )
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
     with pytest.raises(CommandError, match=f"replace --all {mirror}=…"):
-        commands.upgrade(cast("Account", None), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
+        upgrade_command.run(cast("Account", None), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
 
 
 def test_upgrade_with_v2_api_is_refused_before_the_intermediate_3_5_step(

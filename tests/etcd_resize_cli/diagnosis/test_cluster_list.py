@@ -17,10 +17,12 @@ from typing import Any, cast
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize_cli import commands, release_files
+from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.diagnosis import cluster_list
+from etcd_resize_cli.subcommands import list as list_command
+from etcd_resize_cli.subcommands import status as status_command
 from playground.host.waiting import wait_until
 from scripts.release import read_version
 
@@ -107,7 +109,7 @@ class FakeAccount:
         }[operation]
 
     def run_command(self, *arguments: str) -> int:
-        command = commands.status if arguments[0] == "status" else commands.list_clusters
+        command = status_command.run if arguments[0] == "status" else list_command.run
         return command(cast("Account", self), "etcd", build_parser().parse_args(arguments))
 
 

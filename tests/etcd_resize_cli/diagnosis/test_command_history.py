@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.diagnosis.command_history import HISTORY_RETENTION_SECONDS, CommandHistory
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import repair as repair_command
 
 NO_QUORUM = [Problem("quorum", "no quorum", command=REPAIR_COMMAND)]
 ROLLBACK_FAILED = [
@@ -95,7 +95,7 @@ def test_command_records_its_error_without_an_earlier_status(
         raise CommandError("the instance does not start")
 
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr(commands, "repair", fail_repair)
+    monkeypatch.setattr(repair_command, "run", fail_repair)
     assert main(["--region", "eu-west-1", "--stack", "c2", "repair"]) == 1
     assert "the instance does not start" in CommandHistory(
         tmp_path / "etcd-resize/eu-west-1/c2"

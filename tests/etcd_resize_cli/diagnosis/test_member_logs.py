@@ -12,11 +12,11 @@ import pytest
 
 from etcd_resize.model import log_keys
 from etcd_resize.model.membership import DesiredMember, Identity
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis import member_logs
+from etcd_resize_cli.diagnosis import command_history, member_logs
+from etcd_resize_cli.subcommands import logs as logs_command
 
 STACK = Stack("etcd", "arn", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket", "MemberLogs": "s3://"})
 
@@ -59,8 +59,8 @@ class FakeCloud:
 def cloud(monkeypatch: pytest.MonkeyPatch) -> FakeCloud:
     fake = FakeCloud()
     monkeypatch.setattr(Account, "client", lambda *_: fake)
-    monkeypatch.setattr(commands, "record_command_run", lambda *_: None)
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: fake.stack)
+    monkeypatch.setattr(command_history, "record_command_run", lambda *_: None)
+    monkeypatch.setattr(logs_command, "get_cluster_stack", lambda *_: fake.stack)
     monkeypatch.setattr(member_logs, "invoke_function_or_require_upgrade", fake.invoke)
     monkeypatch.setattr(member_logs, "paginate", fake.list_objects)
     return fake

@@ -26,7 +26,9 @@ def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[
     report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
     (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), Situation(report))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cluster_repair, "StoredState", lambda *_: Mock(connect_to_cluster=lambda: gateway))
+        patch.setattr(
+            cluster_repair, "ClusterConnection", lambda *_: Mock(connect_to_cluster=lambda: gateway)
+        )
         repair.perform()
     return [tuple(member.id for member in call.args) for call in gateway.move_leader.call_args_list]
 

@@ -18,7 +18,7 @@ from etcd_resize.planning.fencing import (
     list_instances_to_fence,
     prune_unstopped_instances,
 )
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.cloud import instance_power
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
@@ -213,7 +213,7 @@ def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
         both_are_stopping.wait()
         raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
 
-    monkeypatch.setattr(members, "stop_instance", hang)
+    monkeypatch.setattr(instance_power, "stop_instance", hang)
     instances = [
         MemberInstance(f"etcd-{number}", "", f"i-{number}", "running", zone="b") for number in (2, 3)
     ]

@@ -20,13 +20,13 @@ from etcd_resize.model.prefix_restore import (
     PrefixRestoreProgress,
 )
 from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import prefix_restore
+from etcd_resize_cli.subcommands import restore as restore_command
 
 RESTORE = ["--region", "eu-west-1", "restore", "s3://bucket/monday.db"]
 STACK = Stack("etcd", "id", "CREATE_COMPLETE", {"Tls": "off"}, {"SnapshotsBucket": "bucket"})
@@ -73,7 +73,9 @@ def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
     monkeypatch.setattr(stacks, "invoke_function", scripted.invoke)
     monkeypatch.setattr(prefix_restore, "find_stack", lambda _, name: STACK if name == "etcd" else None)
     monkeypatch.setattr(prefix_restore, "require_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(commands, "find_stack", lambda *_: pytest.fail("this has become a full restore"))
+    monkeypatch.setattr(
+        restore_command, "find_stack", lambda *_: pytest.fail("this has become a full restore")
+    )
     return scripted
 
 

@@ -1,32 +1,20 @@
-"""Test how ``etcd-resize repair`` restores the stored state, and the checks before ``etcd-resize delete``.
+"""Test how ``etcd-resize repair`` restores the stored state.
 
 A rebuilt state must match the one that the function had stored.
 """
 
 from __future__ import annotations
 
-import io
-import json
-import shlex
-from argparse import Namespace
 from datetime import UTC, datetime
-from io import StringIO
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize.errors import Missing
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize_cli import commands, release_files
-from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.release_template import get_parameter_types
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import last_snapshot, resource_inventory
 from etcd_resize_cli.repair.object_versions import (
     ObjectHistory,
     ObjectVersion,
@@ -39,7 +27,7 @@ from etcd_resize_cli.repair.state_rebuild import (
     rebuild_member_record,
     rebuild_state,
 )
-from etcd_resize_cli.repair.state_repair import StoredState
+from etcd_resize_cli.repair.state_writer import StateWriter
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support import events
 from tests.support.fake_stack import FakeStack
@@ -110,13 +98,13 @@ def test_settings_are_rebuilt_from_template_and_stack_parameters() -> None:
 def test_rebuilt_settings_omit_the_defaults_that_the_function_omits() -> None:
     """Otherwise, the function would not recognize a rollback to these settings."""
     image = {"RootDeviceName": "/dev/xvda", "Architecture": "arm64"}
-    stored_state = Mock(_settings_properties=build_deployed_template().evaluate_settings())
+    stored_state = Mock(_cluster=Mock(settings_properties=build_deployed_template().evaluate_settings()))
     stored_state._stack = Mock(id=events.STACK_ID, get_output=lambda _: "3.6.17")
     stored_state._account.client("ec2").describe_images.return_value = {"Images": [image]}
     stored_state._download_base_user_data.return_value = ()
-    StoredState._rebuild_and_write_settings(stored_state)
-    written = dict(stored_state._write_json.call_args.args[1]["properties"])
-    assert "RestoreLeases" in stored_state._settings_properties.keys() - written.keys()
+    StateWriter.rebuild_and_write_settings(stored_state)
+    written = dict(stored_state._objects.write_json.call_args.args[1]["properties"])
+    assert "RestoreLeases" in stored_state._cluster.settings_properties.keys() - written.keys()
 
 
 def test_rebuilt_member_records_and_state_match_the_originals() -> None:
@@ -160,91 +148,6 @@ def test_rebuilt_member_records_and_state_match_the_originals() -> None:
         assert [serial_number for serial_number, _ in new.certificates] == [
             serial_number for serial_number, _ in old.certificates
         ]
-
-
-@pytest.fixture(autouse=True)
-def _with_all_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
-
-
-def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """CloudFormation would delete the functions and their key, even if the last snapshot fails."""
-    failure = {"errorType": "Missing", "errorMessage": str(Missing("etcd/stacks/etcd/state.json"))}
-    account = Mock()
-    account.client().invoke.return_value = {
-        "FunctionError": "Unhandled",
-        "Payload": StringIO(json.dumps(failure)),
-    }
-    monkeypatch.setattr(
-        commands, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
-    )
-    with pytest.raises(
-        CommandError, match=r"^nothing was deleted, .* etcd/stacks/etcd/state.json: run etcd-resize repair"
-    ):
-        commands.delete(account, "etcd", Namespace(without_snapshot=False, yes=True))
-
-
-def test_stack_is_not_deleted_if_unmanaged_members_would_lose_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
-    """CloudFormation would delete everything except the cluster, which could then no longer be changed."""
-    own, other = (
-        {"name": f"{name}-1", "endpoint": f"http://{address}:2379", "healthy": True, "learner": False}
-        for name, address in (("etcd", "10.0.0.1"), ("more", "10.0.0.2"))
-    )
-    health = {"has_quorum": True, "members": [own, other], "managed": [{"address": "10.0.0.1"}]}
-    monkeypatch.setattr(
-        commands, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
-    )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: health)
-    with pytest.raises(CommandError, match=r"^nothing was deleted, because more-1 would lose the quorum"):
-        commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
-
-
-def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """A failed deletion removes the functions, so correcting the password afterwards would not help."""
-    health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
-    monkeypatch.setattr(
-        commands, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
-    )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: health)
-    with pytest.raises(CommandError, match=r"^nothing was deleted, .* etcd does not accept the user resizer"):
-        commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
-
-
-@pytest.mark.parametrize("options", [[], ["--stack", "orders"]])
-def test_delete_prints_restore_command_for_newest_snapshot(
-    options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """After the stack is deleted, no command can find the snapshot."""
-    snapshots = dict.fromkeys(("s3://b/old.db", "s3://b/my last.db"), "2026-12-22 10:00:00  1.0 MiB")
-    parameters = {"ClusterSize": "5", "VolumeSize": "20", "Members": "green", "SnapshotRate": "rate(2 hours)"}
-    stack = Stack("orders", "arn", "CREATE_COMPLETE", parameters, {})
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {"state": "healthy", "members": []})
-    monkeypatch.setattr(commands.members, "list_snapshots", lambda *_: snapshots)
-    monkeypatch.setattr(commands.service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
-    watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
-    monkeypatch.setattr(commands, "StackWatcher", lambda *_: watcher)
-    account = SimpleNamespace(client=lambda _: SimpleNamespace(delete_stack=lambda **_: None))
-    arguments = build_parser().parse_args(["delete", "--yes", *options])
-    assert commands.delete(cast("Account", account), "orders", arguments) == 0
-    command = shlex.split(capsys.readouterr().out.splitlines()[-1])
-    assert command[:-2] == ["etcd-resize", *options, "restore", "s3://b/my last.db"]
-    assert {*command[-2:]} == {"ClusterSize=5", "SnapshotRate=rate(2 hours)"}
-
-
-def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(
-        commands, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "ROLLBACK_COMPLETE", {}, {})
-    )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {})
-    monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
-    with pytest.raises(CommandError, match="nothing was deleted"):
-        commands.delete(cast("Account", None), "etcd", build_parser().parse_args(["delete"]))
-    assert "snapshot" not in capsys.readouterr().out
 
 
 def get_identities(members: Any) -> list[Any]:

@@ -31,7 +31,8 @@ def create_stored_state(versions: dict[str, list[str]]) -> tuple[StoredState, Mo
     s3.get_paginator().paginate.return_value = [{"Versions": listed}]
     s3.get_object.side_effect = lambda **_: {"Body": io.BytesIO(json.dumps({}).encode())}
     stored_state = StoredState(account, STACK)
-    stored_state.__dict__.update(_desired_members=(), _valid_state_version_id="old")
+    stored_state._cluster.desired_members = ()
+    stored_state._writer.valid_state_version_id = "old"
     return stored_state, s3
 
 
@@ -47,7 +48,7 @@ def test_state_is_written_only_if_it_is_unchanged_since_the_plan() -> None:
 def test_missing_object_is_written_only_if_it_is_still_missing() -> None:
     stored_state, s3 = create_stored_state({STATE_KEY: ["old"]})
     assert len([*stored_state.plan_repairs()]) == 1
-    stored_state._write_json(SETTINGS_KEY, {})
+    stored_state._objects.write_json(SETTINGS_KEY, {})
     assert s3.put_object.call_args.kwargs["IfNoneMatch"] == "*"
 
 
@@ -57,7 +58,7 @@ def test_failure_to_delete_an_untrusted_authority_is_not_called_an_undeletion(
     stored_state, s3 = create_stored_state(
         {STATE_KEY: ["old"], SETTINGS_KEY: ["only"], "etcd/pki/authority": ["a"]}
     )
-    monkeypatch.setattr(stored_state, "_find_untrusted_ca_version_ids", lambda: ["a"])
+    monkeypatch.setattr(stored_state.trust, "find_untrusted_ca_version_ids", lambda: ["a"])
     errors: list[dict[str, Any]] = [{"Key": "etcd/pki/authority", "Code": "AccessDenied"}]
     s3.delete_objects.return_value = {"Errors": errors}
     (repair,) = stored_state.plan_repairs()

@@ -11,10 +11,10 @@ import pytest
 from rich.console import Console
 
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
+from etcd_resize_cli.diagnosis.zones.survey import parse_subnet
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones.move import plan_move, prepare_move
-from etcd_resize_cli.zones.placement import Layout, Subnet
-from etcd_resize_cli.zones.survey import parse_subnet
 from tests.support.zone_layouts import build_layout
 
 PUBLIC_C = Subnet("public-c", "c", is_public=True, route_table="public", needs_s3_endpoint=True)
@@ -179,7 +179,9 @@ def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
     dry_run: bool,
     is_cancelled: bool,
 ) -> None:
-    monkeypatch.setattr("etcd_resize_cli.zones.survey.describe_layout", lambda *_: build_layout("a,b,c"))
+    monkeypatch.setattr(
+        "etcd_resize_cli.diagnosis.zones.survey.describe_layout", lambda *_: build_layout("a,b,c")
+    )
     account = mock.Mock()
     client = account.client.return_value
     start = {"StackId": "id", "PhysicalResourceId": "id", "ResourceStatus": "UPDATE_IN_PROGRESS"}

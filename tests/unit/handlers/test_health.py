@@ -25,15 +25,14 @@ from etcd_resize.maintenance.report import (
 )
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
 from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS
-from etcd_resize_cli import commands
-from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud import resource_inventory, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
 from etcd_resize_cli.diagnosis.summary import format_health_headline
-from etcd_resize_cli.repair import resource_inventory
+from etcd_resize_cli.subcommands import status as status_command
 from tests.support.events import STATE_PREFIX
 from tests.support.failure_scenarios import MonitoredStack, format_problems
 from tests.support.fake_bucket import FakeBucket
@@ -520,7 +519,7 @@ def test_status_command_changes_nothing(
         capsys.readouterr()
         for _ in range(2):
             assert (
-                commands.status(
+                status_command.run(
                     Account("eu-central-1"), "etcd", Namespace(json=False, by_prefix=False, parameters=False)
                 )
                 == 1

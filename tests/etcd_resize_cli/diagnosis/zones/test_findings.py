@@ -11,6 +11,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.maintenance.report import serialize_report
+from etcd_resize_cli.cloud import power_failures
+from etcd_resize_cli.cloud.power_failures import PowerFailure
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.diagnosis.findings import (
     MemberInstance,
@@ -19,15 +21,13 @@ from etcd_resize_cli.diagnosis.findings import (
     diagnose_problems,
 )
 from etcd_resize_cli.diagnosis.members import parse_state_transition_time
-from etcd_resize_cli.zones import power_failures
-from etcd_resize_cli.zones.findings import (
-    PowerFailure,
+from etcd_resize_cli.diagnosis.zones.findings import (
     ZoneObservations,
     diagnose_failed_zones,
     find_layout_warning,
     find_zone_failures,
 )
-from etcd_resize_cli.zones.placement import Layout, Subnet
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
 from tests.support.failure_scenarios import MonitoredStack
 from tests.support.zone_layouts import build_layout
 

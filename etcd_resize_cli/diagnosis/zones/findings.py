@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from etcd_resize.errors import Problem
 from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
+from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.diagnosis.findings import (
     OWN_MEMBER_NAME_PATTERN,
@@ -26,12 +27,8 @@ from etcd_resize_cli.diagnosis.findings import (
 )
 from etcd_resize_cli.diagnosis.member_causes import find_type_with_twice_the_memory
 from etcd_resize_cli.diagnosis.report_problems import list_affected_members
-from etcd_resize_cli.zones.placement import Layout, find_critical_zone, parse_member_number
+from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone, parse_member_number
 
-EVIDENCE_LIFETIME_SECONDS = 3600.0
-"""How long a failed call counts as evidence against a zone. After this time, the call is worth another attempt."""
-STOP_TIMEOUT_SECONDS = 600.0
-"""How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
 MIN_REDUNDANT_SIZE = 3
 """A smaller cluster survives the loss of no member, whatever its zones are."""
 NO_CAPACITY_PATTERN = re.compile(
@@ -39,17 +36,6 @@ NO_CAPACITY_PATTERN = re.compile(
     rf"|{INSUFFICIENT_CAPACITY_CODE}"
 )
 EC2_SERVER_ERROR_PATTERN = re.compile(r"Service: (?:Amazon)?EC2[,;] Status Code: 5\d\d", re.IGNORECASE)
-
-
-@dataclass(frozen=True)
-class PowerFailure:
-    """A failed attempt to start or stop an instance."""
-
-    action: str
-    code: str
-    """EC2's error code, or ``timeout`` if the instance did not reach its state."""
-    at: float
-    """The time of the failure, in seconds since the epoch."""
 
 
 @dataclass(frozen=True)

@@ -10,17 +10,18 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize_cli.cloud import instance_power, resource_inventory
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
-from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
-from etcd_resize_cli.repair import cluster_repair, last_snapshot, missing_resources, resource_inventory
-from etcd_resize_cli.repair.resource_inventory import (
+from etcd_resize_cli.cloud.resource_inventory import (
     FUNCTION_TYPE,
     REPAIR_METADATA_KEY,
     Inventory,
     StackResource,
 )
+from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
+from etcd_resize_cli.deletion import last_snapshot
+from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
+from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 ROOT_STACK = Stack("etcd", STACK_ARN_FORMAT.format("etcd"), "UPDATE_COMPLETE", {}, {})
@@ -185,9 +186,9 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     account.client().get_paginator = lambda operation: Mock(paginate=lambda **_: [pages[operation]()])
     account.client().terminate_instances = lambda **_: events.append("terminate")
     monkeypatch.setattr("time.sleep", lambda _: None)
-    monkeypatch.setattr(members, "disable_instance_protection", lambda *_: events.append("release"))
+    monkeypatch.setattr(instance_power, "disable_instance_protection", lambda *_: events.append("release"))
     monkeypatch.setattr(
-        members, "delete_orphaned_member_stacks", lambda *_: events.append("delete the stack")
+        member_stacks, "delete_orphaned_member_stacks", lambda *_: events.append("delete the stack")
     )
     leftover = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
     (repair,) = cluster_repair.plan_cluster_repairs(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Literal
@@ -18,12 +19,26 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MalformedRecord
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
 from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
-from etcd_resize_cli.access.connection import get_config_root
-from etcd_resize_cli.zones.findings import EVIDENCE_LIFETIME_SECONDS, PowerFailure
+from etcd_resize_cli.cloud.config_folder import get_config_root
 
 FOLDER_NAME = "failed-instances"
 """The folder in the configuration that has one file for each instance. Instance IDs are unique across regions."""
 TIMEOUT_CODE = "timeout"
+EVIDENCE_LIFETIME_SECONDS = 3600.0
+"""How long a failed call counts as evidence against a zone. After this time, the call is worth another attempt."""
+STOP_TIMEOUT_SECONDS = 600.0
+"""How long an instance may take to stop. EC2 forces a hanging instance to stop after a few minutes."""
+
+
+@dataclass(frozen=True)
+class PowerFailure:
+    """A failed attempt to start or stop an instance."""
+
+    action: str
+    code: str
+    """EC2's error code, or ``timeout`` if the instance did not reach its state."""
+    at: float
+    """The time of the failure, in seconds since the epoch."""
 
 
 def classify_error(error: BaseException) -> str:

@@ -7,13 +7,13 @@ even if the snapshot fails.
 from __future__ import annotations
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
 from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.diagnosis.findings import HealthReport
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import resource_inventory
-from etcd_resize_cli.repair.resource_inventory import Inventory
 
 RESOURCES_NEEDED_FOR_DELETION = {
     "Provider",

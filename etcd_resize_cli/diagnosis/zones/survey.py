@@ -13,12 +13,11 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.model.specs import FAILED_ZONE_STATES
-from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud import networks, power_failures
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.networks import Ec2Description
+from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_instance_type
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.quota import list_zones_offering_instance_type
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import (
     HealthReport,
@@ -28,9 +27,9 @@ from etcd_resize_cli.diagnosis.findings import (
     find_orphaned_instances,
     get_member_address,
 )
+from etcd_resize_cli.diagnosis.zones import findings
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.zones import findings, power_failures
-from etcd_resize_cli.zones.placement import Layout, Network, Subnet
 
 
 def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str] | None = None) -> Layout:

@@ -8,10 +8,9 @@ from typing import Any, cast
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 
+from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.zones import power_failures
 
 
 class FakeEc2:
@@ -68,12 +67,12 @@ class FakeEc2:
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize_cli.diagnosis.members.time.sleep", lambda _: None)
+    monkeypatch.setattr("etcd_resize_cli.cloud.instance_power.time.sleep", lambda _: None)
 
 
 def test_restart_replaces_user_data_and_restores_protection() -> None:
     ec2 = FakeEc2(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
-    members.stop_and_start_instance(cast("Account", ec2), "i-1", b"new")
+    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1", b"new")
     assert (ec2.state, ec2.protected, ec2.user_data) == ("running", True, b"new")
 
 
@@ -81,21 +80,21 @@ def test_restart_replaces_user_data_and_restores_protection() -> None:
 def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str, list[str]]) -> None:
     ec2 = FakeEc2(**refuses)
     with pytest.raises(ClientError):
-        members.stop_and_start_instance(cast("Account", ec2), "i-1")
+        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", True)
 
 
 def test_restart_restores_the_protection_that_an_interrupted_restart_left_off() -> None:
     ec2 = FakeEc2()
     ec2.protected, ec2.state = False, "stopped"
-    members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", True)
 
 
 def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected() -> None:
     ec2 = FakeEc2()
     ec2.protected = ec2.has_termination_protection = False
-    members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", False)
 
 
@@ -109,7 +108,7 @@ def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setattr(ec2, "wait", time_out)
     with pytest.raises(CommandError, match="availability zone may have failed"):
-        members.stop_and_start_instance(cast("Account", ec2), "i-1")
+        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert power_failures.read("i-1")
 
 
@@ -128,7 +127,7 @@ def test_a_restart_that_ec2_cannot_perform_points_to_status_and_leaves_it_the_ev
     ec2 = FakeEc2(**{operation: [code]})
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     with pytest.raises(CommandError, match=rf"\({code}\).*run etcd-resize status"):
-        members.stop_and_start_instance(cast("Account", ec2), "i-1")
+        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     failure = power_failures.read("i-1")
     assert failure
     assert (failure.action, failure.code, ec2.state, ec2.protected) == (action, code, state, True)

@@ -13,7 +13,7 @@ from etcd_resize.model.records import ReplacementMarkers, StoredSettings
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 
 OUTPUTS = {
@@ -51,7 +51,7 @@ def get_replacement_parameters(
 ) -> dict[str, str]:
     """Return the parameter changes that replace the named members, or all members if none is named."""
     stack = Stack("prod", "arn", "UPDATE_COMPLETE", parameters, OUTPUTS)
-    return members.build_replacement_parameters(cast("Account", bucket or FakeS3Account()), stack, names)
+    return replacement.build_replacement_parameters(cast("Account", bucket or FakeS3Account()), stack, names)
 
 
 def test_a_replacement_has_a_higher_number_than_all_earlier_ones() -> None:

@@ -1,0 +1,1 @@
+"""Delete a cluster's stack without losing its data."""

@@ -1,0 +1,152 @@
+"""Delete a cluster's stack: check that it is safe, ask for confirmation, and retry what has failed."""
+
+from __future__ import annotations
+
+import shlex
+from argparse import Namespace
+from contextlib import suppress
+
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize_cli.cloud import instance_power, networks, snapshots
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    get_cluster_stack,
+    require_deletable,
+)
+from etcd_resize_cli.deletion import last_snapshot
+from etcd_resize_cli.deployment import (
+    failure_report,
+    hcl,
+    release_template,
+    service_roles,
+)
+from etcd_resize_cli.diagnosis import (
+    findings,
+    members,
+    summary,
+)
+from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair import (
+    member_stacks,
+    snapshot_copies,
+)
+
+PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
+    *networks.VPC_SPECIFIC_PARAMETERS,
+    "SnapshotCopyBucket",
+}
+"""The parameters of a deleted stack that do not apply to a new stack in the same VPC."""
+
+
+def delete_cluster(account: Account, name: str, arguments: Namespace, console: Console) -> None:
+    """Delete the stack after confirmation, and print the command that recreates the cluster from a snapshot.
+
+    The provider Lambda function takes a last snapshot during the deletion. ``--without-snapshot`` forces the
+    deletion of a stack that can take no snapshot.
+    """
+    stack = require_deletable(get_cluster_stack(account, name))
+    shares_s3_endpoint = stack.parameters.get("RouteTableIds")
+    bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
+    health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(account, stack)
+    _require_safe_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
+
+    def try_snapshot() -> str:
+        """Take a trial snapshot. Return the error message, or an empty string on success."""
+        with console.status("taking a trial snapshot before the deletion"):
+            return last_snapshot.take_trial_snapshot(account, stack)
+
+    can_take_snapshot = bool(health.get("has_quorum")) and not obstacle
+    if arguments.without_snapshot and can_take_snapshot and not try_snapshot():
+        raise CommandError(
+            "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
+            " etcd-resize delete"
+        )
+    bucket_fate = (
+        "stays, but it will have no last snapshot."
+        if arguments.without_snapshot
+        else summary.describe_whether_deletion_takes_snapshot(health)
+    )
+    console.print(
+        (
+            f"This deletes the stack {name}, its members and their data.\nThe bucket {bucket} {bucket_fate}"
+            if stack.was_created
+            else f"This deletes what is left of {name}, whose first deploy failed."
+        )
+        + (
+            "\nThe last cluster in the VPC deletes the S3 endpoint that clusters share."
+            if shares_s3_endpoint
+            else ""
+        )
+        + (f"\n{hcl.TERRAFORM_DELETE_WARNING}" if stack.parameters.get(hcl.MANAGED_BY_PARAMETER) else ""),
+    )
+    if not arguments.yes:
+        confirm_with_stack_name(name, "delete it", "nothing was deleted")
+    if can_take_snapshot and not arguments.without_snapshot:
+        _require_safe_deletion(stack, health, try_snapshot())
+    client = account.client("cloudformation")
+    if arguments.without_snapshot:
+        instance_power.disable_instance_protection(
+            account.client("ec2"), members.list_owned_instance_ids(account, stack)
+        )
+    role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
+
+    def try_delete(mode: str = "STANDARD") -> bool:
+        watcher = StackWatcher(account, stack, console)
+        client.delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
+        return watcher.wait_for_completion() == "DELETE_COMPLETE"
+
+    deleted = try_delete() or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
+    if not deleted and arguments.without_snapshot:
+        if remaining := members.list_owned_instance_ids(account, stack):
+            raise CommandError(f"the instances {', '.join(remaining)} still run: run this again in a minute")
+        member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
+        deleted = try_delete("FORCE_DELETE_STACK")
+    if not deleted:
+        raise CommandError(failure_report.explain_last_failure(account, stack.id))
+    _print_restore_command(account, stack, format_global_options(arguments))
+
+
+def _require_safe_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) -> None:
+    """Raise CommandError if the stack cannot be deleted safely.
+
+    A deletion is unsafe if members of other stacks would lose their quorum, or if no last snapshot can be taken.
+
+    ``obstacle`` is the reason why the last snapshot cannot be taken, or empty. An unsafe deletion would fail
+    halfway, after CloudFormation has deleted the Lambda functions that a retry needs.
+    """
+    if (foreign_members := summary.list_foreign_voters(health)) and not stack.parameters.get(
+        "ExistingEndpoints"
+    ):
+        raise CommandError(
+            f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the"
+            " stack of these members, or run etcdctl member remove for each of them"
+        )
+    if obstacle:
+        raise CommandError(
+            f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}. To delete the stack"
+            " all the same, add --without-snapshot"
+        )
+
+
+def _print_restore_command(account: Account, stack: Stack, options: str) -> None:
+    """Print the command that recreates a deleted stack from its newest snapshot.
+
+    After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
+    """
+    with suppress(ClientError, CommandError):  # The user may lack permission to list the bucket.
+        if uris := [*snapshots.list_snapshots(account, stack)]:
+            restore_arguments = shlex.join(
+                [
+                    uris[-1],
+                    *release_template.list_non_default_parameters(
+                        stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
+                    ),
+                ]
+            )
+            command = " ".join(filter(None, ("etcd-resize", options, "restore", restore_arguments)))
+            print(f"This creates the cluster again from its newest snapshot:\n{command}")

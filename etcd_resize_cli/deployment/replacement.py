@@ -1,0 +1,79 @@
+"""Build the stack parameters that replace members, and read the settings that new members get."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import (
+    get_error_code,
+)
+from etcd_resize.errors import Missing
+from etcd_resize.etcd.releases import substitute_architecture_in_url
+from etcd_resize.model.records import (
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    StoredSettings,
+)
+from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize.planning.replacement import build_replacement_parameter
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+
+
+def build_replacement_parameters(account: Account, stack: Stack, members: Iterable[str]) -> dict[str, str]:
+    """Return the stack parameters that replace the named members, or all members if none is named.
+
+    Raise CommandError if a member does not exist.
+
+    A later deploy with the previous parameters normally replaces no member. There are two exceptions, in which such
+    a deploy replaces the members again: the stack runs release 0.4 or older, or the user may not read the bucket
+    now.
+    """
+    requested, replace_values = {*members}, _parse_assignments(stack.get_output("ReplaceOne"))
+    parameter_by_member = {
+        f"{stack.cluster_name}-{name.removeprefix('Replace')}": name for name in replace_values
+    }
+    if missing := sorted(requested - parameter_by_member.keys()):
+        raise CommandError(
+            f"there is no member {', '.join(missing)}: the members are {', '.join(parameter_by_member)}"
+        )
+    if AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters and (
+        settings := _read_stored_settings(account, stack)
+    ):
+        member_numbers = [
+            int(parameter_by_member[name].removeprefix("Replace")) for name in sorted(requested)
+        ]
+        return build_replacement_parameter(stack.parameters, settings.markers, member_numbers)
+    if not requested:
+        return _parse_assignments(stack.get_output("ReplaceAll"))
+    return {parameter_by_member[name]: replace_values[parameter_by_member[name]] for name in requested}
+
+
+def get_cpu_architecture(account: Account, stack: Stack) -> str:
+    """Return the CPU architecture that new members get, ``amd64`` or ``arm64``, or an empty string if it is unknown."""
+    settings = _read_stored_settings(account, stack)
+    return substitute_architecture_in_url("{arch}", settings.architecture) if settings else ""
+
+
+def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | None:
+    """Return the stack's stored settings, or None if the user may not read the bucket.
+
+    Raise CommandError if the settings have been deleted.
+    """
+    s3, key = account.client("s3"), f"{stack.state_prefix}/settings.json"
+    try:
+        body = s3.get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)["Body"].read()
+    except s3.exceptions.NoSuchKey as missing:
+        raise CommandError(str(Missing(key))) from missing
+    except ClientError as refused:
+        if get_error_code(refused) != "AccessDenied":
+            raise
+        return None
+    return from_dict(StoredSettings, parse_json_object(body, key), key)
+
+
+def _parse_assignments(output: str) -> dict[str, str]:
+    return dict(re.findall(r"(\w+)=(\S+)", output))

@@ -1,0 +1,52 @@
+"""Check whether the service role is older than a stack's release requires."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.errors import Problem
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import (
+    OUTDATED_ROLE_PROBLEM,
+    ServiceRole,
+    find_service_role,
+    get_declared_role_revision,
+)
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    fetch_processed_template,
+)
+from etcd_resize_cli.compatibility.role_revision import infer_role_revision
+
+
+def get_required_role_revision(template: Mapping[str, Any]) -> int:
+    """Return the revision of the service role that a stack with this template needs."""
+    return get_declared_role_revision(template) or infer_role_revision(template)
+
+
+def is_role_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
+    """Return whether the stack's template requires a newer revision of the service role.
+
+    Return False if the template cannot be read.
+    """
+    with suppress(BotoCoreError, ClientError):
+        return role.revision < get_required_role_revision(fetch_processed_template(account, stack.id))
+    return False
+
+
+def find_outdated_role_problem(account: Account, stack: Stack) -> Problem | None:
+    """Return a ``Problem`` if the service role is older than the stack's template requires, or else None.
+
+    The role matters only if the stack uses it or its permissions boundary. Return None if the role or the template
+    cannot be read.
+    """
+    with suppress(BotoCoreError, ClientError):
+        role = find_service_role(account)
+        is_used = role and (stack.options.get("RoleARN") == role.arn or role.is_boundary_used_by_stack(stack))
+        if role and is_used and is_role_outdated(account, role, stack):
+            return OUTDATED_ROLE_PROBLEM
+    return None

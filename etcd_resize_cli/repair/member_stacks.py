@@ -1,0 +1,66 @@
+"""Delete the members' nested stacks that CloudFormation has failed to delete."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from botocore.exceptions import WaiterError
+
+from etcd_resize.aws import (
+    paginate,
+)
+from etcd_resize.aws.queries import list_stack_resources
+from etcd_resize.model.records import (
+    is_nested_stack,
+    parse_stack_name,
+)
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.instance_power import (
+    is_protection_enabled,
+)
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis.members import (
+    list_owned_instance_ids,
+)
+
+
+def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_owned: bool = False) -> bool:
+    """Delete the member stacks that a rollback could not delete, and return whether there were any to delete.
+
+    This also deletes their instances, network interfaces and DNS records. These stacks are no longer resources of
+    the parent stack, but they block its deletion. A stack is skipped while its instance has termination protection,
+    because its member may still vote. With ``include_owned``, also delete the member stacks that the parent still
+    owns and failed to delete.
+    """
+    client, ec2 = account.client("cloudformation"), account.client("ec2")
+    unprotected_stacks = [
+        nested
+        for nested in _find_member_stacks_that_failed_to_delete(client, stack, include_owned=include_owned)
+        if not any(
+            is_protection_enabled(ec2, instance, "DisableApiTermination")
+            for instance in list_owned_instance_ids(account, stack, parse_stack_name(nested))
+        )
+    ]
+    for nested in unprotected_stacks:
+        for mode in ("STANDARD", "FORCE_DELETE_STACK"):  # Force it if the functions are gone.
+            client.delete_stack(StackName=nested, DeletionMode=mode)
+            with suppress(WaiterError):
+                client.get_waiter("stack_delete_complete").wait(StackName=nested, WaiterConfig={"Delay": 5})
+                break
+    return bool(unprotected_stacks)
+
+
+def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
+    """Return the IDs of the stack's nested stacks whose deletion has failed.
+
+    A nested stack that is still a resource of the parent is included only with ``include_owned``.
+    """
+    summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
+    failed = [summary["StackId"] for summary in summaries]
+    owned = {resource.get("PhysicalResourceId") for resource in list_stack_resources(client, stack.id)}
+    return [
+        nested
+        for nested in failed
+        if is_nested_stack(stack.id, nested) and (include_owned or nested not in owned)
+    ]

@@ -1,0 +1,47 @@
+"""Define the subcommand ``etcd-resize client``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.access import client_certificates
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+)
+from etcd_resize_cli.subcommands.options import (
+    add_credential_store_options,
+)
+from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_parser_factory
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize client``."""
+    action = add_action_argument_and_get_parser_factory(parser)
+    add = action("add", "issue a certificate, and print the application's settings")
+    add.add_argument(
+        "--kubernetes",
+        action="store_true",
+        help="for kube-apiserver, which authenticates with its certificate",
+    )
+    action("list", "list the certificates").add_argument(
+        "--json", action="store_true", help="print the list as JSON"
+    )
+    renew = action("renew", "issue another certificate; the old one works until it is revoked or expires")
+    revoke = action(
+        "revoke", "revoke a client's certificates, so that the members refuse its new connections"
+    )
+    revoke.add_argument("--old", action="store_true", help="keep the newest certificate")
+    revoke.add_argument(
+        "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
+    )
+    for named_parser in (add, renew, revoke):
+        named_parser.add_argument("client", metavar="NAME", help="like orders")
+    for issuing_parser in (add, renew):
+        add_credential_store_options(issuing_parser, "a secret in Secrets Manager for the files")
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Add, list, renew or revoke the certificates of applications."""
+    client_certificates.run_client_command(account, get_cluster_stack(account, name), arguments)
+    return 0

@@ -1,0 +1,22 @@
+"""Define the subcommand ``etcd-resize connect``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.access import connection
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+)
+
+
+def run(account: Account, name: str, _: argparse.Namespace) -> int:
+    """Download the client certificate, and print shell commands for ``eval "$(etcd-resize connect)"``."""
+    print(
+        *connection.download_certificates_and_build_etcdctl_exports(
+            account, get_cluster_stack(account, name)
+        ),
+        sep="\n",
+    )
+    return 0

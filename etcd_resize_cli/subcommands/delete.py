@@ -1,0 +1,28 @@
+"""Define the subcommand ``etcd-resize delete``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deletion.procedure import delete_cluster
+from etcd_resize_cli.subcommands.options import (
+    add_yes_option,
+)
+from etcd_resize_cli.subcommands.output import create_console
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize delete``."""
+    parser.add_argument(
+        "--without-snapshot",
+        action="store_true",
+        help="delete the stack even if no last snapshot can be taken",
+    )
+    add_yes_option(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Delete the stack after confirmation."""
+    delete_cluster(account, name, arguments, create_console())
+    return 0

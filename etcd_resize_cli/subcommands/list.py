@@ -1,0 +1,21 @@
+"""Define the subcommand ``etcd-resize list``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import (
+    cluster_list,
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize list``."""
+    parser.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
+    parser.add_argument("--json", action="store_true", help="print the list as JSON")
+
+
+def run(account: Account, _: str, arguments: argparse.Namespace) -> int:
+    """Print the clusters of one or all regions. Return 1 if one is not healthy, or a region cannot be listed."""
+    return 0 if cluster_list.print_clusters_and_check_all_healthy(account, arguments) else 1

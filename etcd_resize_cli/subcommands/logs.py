@@ -1,0 +1,78 @@
+"""Define the subcommand ``etcd-resize logs``."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from difflib import get_close_matches
+
+from etcd_resize_cli.cloud import function_logs
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+)
+from etcd_resize_cli.diagnosis import (
+    member_logs,
+)
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.formatting import escape_control_characters
+
+FUNCTION_DESCRIPTIONS = {
+    "resize": "changes the cluster",
+    "inside": "calls the members, in the VPC",
+    "health": "checks the cluster every minute",
+    "upkeep": "takes snapshots, and defragments",
+    "check": "restores the newest snapshot every day",
+    "net": "sets up names, addresses and the S3 endpoint",
+}
+"""The purpose of each Lambda function of a stack, by short name. The name in AWS is ``<stack>-etcd-<short name>``."""
+MEMBER_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]*-[0-9]+")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize logs``."""
+    functions = "; ".join(f"{name} {description}" for name, description in FUNCTION_DESCRIPTIONS.items())
+    parser.add_argument(
+        "source",
+        nargs="?",
+        default="resize",
+        type=_parse_log_source,
+        metavar="MEMBER|FUNCTION",
+        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}",
+    )
+    parser.add_argument(
+        "--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)"
+    )
+    parser.add_argument(
+        "--saved",
+        action="store_true",
+        help="print the whole logs that were saved before the member was replaced",
+    )
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Print the recent log lines of a member's etcd, or of one of the stack's Lambda functions."""
+    source = arguments.source
+    is_member = "-" in source  # No function has a hyphen in its short name.
+    if arguments.saved and not is_member:
+        raise CommandError("--saved needs the name of a member, like etcd-resize logs etcd-2 --saved")
+    stack = get_cluster_stack(account, name)
+    if arguments.saved:
+        member_logs.print_saved_logs(account, stack, source)
+    elif is_member:
+        member_logs.print_member_log(account, stack, source, arguments.hours)
+    else:
+        for line in function_logs.read_log_lines(account, stack, source, arguments.hours):
+            print(escape_control_characters(line))
+    return 0
+
+
+def _parse_log_source(text: str) -> str:
+    """Return the text if it names a function or has the form of a member's name, and otherwise raise an error."""
+    if text in FUNCTION_DESCRIPTIONS or MEMBER_NAME_PATTERN.fullmatch(text):
+        return text
+    if close_matches := get_close_matches(text, FUNCTION_DESCRIPTIONS, n=1):
+        raise argparse.ArgumentTypeError(f"there is no {text}: do you mean {close_matches[0]}?")
+    raise argparse.ArgumentTypeError(
+        f"{text!r} must be a member like etcd-2, or one of the functions {', '.join(FUNCTION_DESCRIPTIONS)}"
+    )

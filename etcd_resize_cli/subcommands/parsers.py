@@ -1,0 +1,77 @@
+"""Provide the argument parsers to which the subcommands add their arguments."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Callable
+from difflib import get_close_matches
+from functools import partial
+from importlib import import_module
+from typing import Any, NoReturn
+
+
+class SuggestingParser(argparse.ArgumentParser):
+    """An argument parser that responds to a typo with the closest choice, instead of listing all choices."""
+
+    def error(self, message: str) -> NoReturn:
+        """Print the error and exit. If an invalid choice resembles a valid one, suggest the valid one."""
+        typo = re.search(r"invalid choice: '(.+)' \(choose from (.+)\)", message)
+        if typo and (close_matches := get_close_matches(typo[1], re.findall(r"[\w-]+", typo[2]), n=1)):
+            message = f"there is no {typo[1]}: do you mean {close_matches[0]}?"
+        super().error(message)
+
+
+class SubcommandParser(SuggestingParser):
+    """A parser that imports its subcommand's module, and adds its arguments, only when the subcommand is chosen."""
+
+    def __init__(self, *, module_name: str = "", **options: Any) -> None:
+        super().__init__(**options)
+        self._pending_module_name = module_name
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Add the subcommand's arguments on the first call, and parse the command line."""
+        if self._pending_module_name:
+            module = load_subcommand(self._pending_module_name)
+            self._pending_module_name = ""
+            if hasattr(module, "add_arguments"):
+                module.add_arguments(self)
+        return super().parse_known_args(args, namespace)
+
+
+def load_subcommand(module_name: str) -> Any:
+    """Import the module of a subcommand, and return it."""
+    return import_module(f"etcd_resize_cli.subcommands.{module_name}")
+
+
+def build_global_options_parser() -> argparse.ArgumentParser:
+    """Build the parent parser with the options that are accepted before and after a subcommand."""
+    common = SuggestingParser(add_help=False, argument_default=argparse.SUPPRESS)
+    common.add_argument("--stack", "--stack-name", help="the name of the stack (default: etcd)")
+    common.add_argument("--region", help="the AWS region (default: that of the AWS CLI)")
+    common.add_argument("--profile", help="the profile of the AWS CLI")
+    return common
+
+
+def add_action_argument_and_get_parser_factory(
+    command: argparse.ArgumentParser,
+) -> Callable[[str, str], argparse.ArgumentParser]:
+    """Give a subcommand a required ACTION argument, and return a function that adds one action's parser.
+
+    An example of an action is ``add`` in ``etcd-resize client add``. Each action accepts the global options.
+    """
+    actions = command.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
+    return partial(add_subparser, actions)
+
+
+def add_subparser(choices: Any, name: str, text: str, module_name: str = "") -> argparse.ArgumentParser:
+    """Add a subparser that accepts the global options and uses ``text`` as its help and description."""
+    sentence = f"{text[0].upper()}{text[1:]}."
+    subparser: argparse.ArgumentParser = choices.add_parser(
+        name,
+        help=text,
+        description=sentence,
+        parents=[build_global_options_parser()],
+        module_name=module_name,
+    )
+    return subparser

@@ -1,0 +1,63 @@
+"""Define the subcommand ``etcd-resize repair``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    ROLLBACK_FAILED_STATUS,
+    get_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.diagnosis import (
+    summary,
+)
+from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.subcommands.options import (
+    add_recovery_options,
+    add_yes_option,
+    parse_member_list,
+)
+from etcd_resize_cli.subcommands.output import create_console
+from etcd_resize_cli.subcommands.status import print_problems_and_advice
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize repair``."""
+    parser.add_argument(
+        "--give-up",
+        action="extend",
+        type=parse_member_list,
+        default=[],
+        metavar="MEMBERS",
+        help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
+    )
+    add_recovery_options(parser)
+    add_yes_option(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Repair deleted resources, the stored state, a lost quorum and a failed rollback.
+
+    Each stage prints what it will do, and asks for confirmation before it changes anything.
+    """
+    stack = get_cluster_stack(account, name)
+    if stack.status != ROLLBACK_FAILED_STATUS:
+        require_updatable(stack)
+    operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
+    outcome = RepairWorkflow(
+        operations,
+        leases=arguments.leases or LEASES_AUTO,
+        give_up=arguments.give_up,
+        abandon=arguments.abandon,
+    ).run()
+    if outcome.situation is None:
+        return 1
+    if outcome.is_complete and not outcome.has_acted:
+        print(f"{name}: there is nothing to repair.")
+    print(summary.format_health_headline(name, outcome.situation.report))
+    print_problems_and_advice(account, name, outcome.situation, arguments)
+    return 0 if outcome.is_complete else 1

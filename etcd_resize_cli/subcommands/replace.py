@@ -1,0 +1,61 @@
+"""Define the subcommand ``etcd-resize replace``."""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.deployment import (
+    replacement,
+)
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands.options import (
+    add_stack_change_options,
+)
+from etcd_resize_cli.subcommands.output import create_console
+from etcd_resize_cli.subcommands.stack_changes import (
+    build_changer_with_role,
+)
+from etcd_resize_cli.zones.move import prepare_move
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize replace``."""
+    parser.add_argument(
+        "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
+    )
+    parser.add_argument("--all", action="store_true", help="replace all members")
+    parser.add_argument(
+        "--zone", help="move the members to this availability zone, like us-east-1b or use1-az2"
+    )
+    add_stack_change_options(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Replace the named members, or all members, and optionally move them or change parameters in the same update."""
+    assignments = [word for word in arguments.words if "=" in word]
+    member_names = [word for word in arguments.words if "=" not in word]
+    if bool(member_names) == arguments.all:
+        raise CommandError("name the members to replace, like etcd-2, or type --all")
+    stack, move = get_cluster_stack(account, name), None
+    if arguments.zone is not None:
+        stack, move = prepare_move(account, stack, member_names, assignments, arguments, create_console())
+    replacement_parameters = replacement.build_replacement_parameters(
+        account, require_updatable(stack), member_names
+    )
+    changer = build_changer_with_role(account, name, arguments)
+    member_list = ", ".join(member_names) or "all members"
+    plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
+    if move:
+        replacement_parameters, plan = (
+            {**replacement_parameters, **move.parameters},
+            f"{plan}\n{move.description}",
+        )
+        changer = dataclasses.replace(changer, cleanup_timeout=move.cleanup_timeout)
+    changer.update(stack, replacement_parameters, assignments, plan=plan)
+    return 0

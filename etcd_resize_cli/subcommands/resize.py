@@ -1,0 +1,75 @@
+"""Define the subcommand ``etcd-resize resize``."""
+
+from __future__ import annotations
+
+import argparse
+from contextlib import suppress
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import poll_until
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    fetch_health_report,
+    get_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.diagnosis import (
+    situations,
+    summary,
+)
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands.options import (
+    add_stack_change_options,
+)
+from etcd_resize_cli.subcommands.output import create_console
+from etcd_resize_cli.subcommands.stack_changes import (
+    build_changer_with_role,
+)
+
+VALID_CLUSTER_SIZES = tuple("1234567")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize resize``."""
+    parser.add_argument("size", type=_parse_cluster_size, metavar="SIZE", help="from 1 to 7")
+    add_stack_change_options(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Change the number of members, and leave all other parameters unchanged."""
+    stack = require_updatable(get_cluster_stack(account, name))
+    current_size = stack.parameters["ClusterSize"]
+    if arguments.size > int(current_size):
+        _require_healthy_voters(account, stack)
+    changer = build_changer_with_role(account, name, arguments)
+    description = summary.describe_resize(int(current_size), arguments.size)
+    plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {description}"
+    changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)
+    return 0
+
+
+def _parse_cluster_size(text: str) -> int:
+    if text not in VALID_CLUSTER_SIZES:
+        raise argparse.ArgumentTypeError(f"{text!r} must be a number from 1 to 7, like 5")
+    return int(text)
+
+
+def _require_healthy_voters(account: Account, stack: Stack) -> None:
+    """Wait briefly for all voting members to be healthy, and raise CommandError if one is not.
+
+    No new member can join while a voter is unhealthy. The provider function would refuse the resize too, but only
+    after the new instances have booted. The check is skipped if there is no health report.
+    """
+    down: list[str] = []
+
+    def are_all_voters_healthy() -> bool:
+        down[:] = summary.list_unhealthy_voters(fetch_health_report(account, stack))
+        return not down
+
+    # The update can proceed without a health report.
+    with suppress(CommandError), create_console().status("checking the members"):
+        poll_until(are_all_voters_healthy, situations.WARM_UP_SECONDS)
+    if down:
+        raise CommandError(
+            f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"
+        )

@@ -1,0 +1,95 @@
+"""Define the subcommand ``etcd-resize restore``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    find_stack,
+    get_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.deployment import (
+    parameters,
+    release_template,
+)
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
+from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.subcommands.options import (
+    add_parameter_arguments,
+    add_recovery_options,
+    add_stack_change_options,
+    add_yes_option,
+)
+from etcd_resize_cli.subcommands.output import create_console
+from etcd_resize_cli.subcommands.stack_changes import (
+    build_stack_changer,
+    upload_and_deploy,
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize restore``."""
+    parser.add_argument(
+        "snapshot",
+        metavar="SNAPSHOT",
+        help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
+    )
+    parser.add_argument(
+        "--prefix",
+        action="append",  # A repeated option is an error, instead of silently replacing the first one.
+        help="only write the missing keys under this prefix, like /config/orders/, while etcd keeps running",
+    )
+    parser.add_argument(
+        "--overwrite", action="store_true", help="with --prefix, also reset the keys whose values differ"
+    )
+    # These abbreviations meant --profile before --prefix existed, and argparse would now find them ambiguous.
+    abbreviations = ("--p", "--pr")
+    parser.add_argument(*abbreviations, dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+    add_parameter_arguments(parser, "ClusterSize=3")
+    add_recovery_options(parser)
+    add_yes_option(parser)
+    add_stack_change_options(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Restore a snapshot into the existing stack, or create a new stack from the snapshot.
+
+    With ``--prefix``, only some keys are restored, and the cluster keeps running.
+    """
+    if arguments.prefix is not None or arguments.overwrite:
+        prefix_restore.restore_prefix(account, name, arguments, create_console())
+        return 0
+    if (stack := find_stack(account, name)) and stack.was_created:
+        snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
+        if arguments.words:
+            raise CommandError(
+                f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
+                f" or name a new stack, like --stack {name}-2"
+            )
+        stack = require_updatable(get_cluster_stack(account, name))
+        operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
+        recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO, abandon=arguments.abandon)
+        lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
+        if not arguments.dry_run:
+            recovery.replace_lost_members(lost_members)
+            print(f"{name} has the data of the snapshot.")
+        return 0
+    changer = build_stack_changer(account, name, arguments)
+    assignments = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
+    assignments = snapshot_copies.find_snapshot_and_build_new_stack_parameters(
+        account, arguments.snapshot, assignments, changer.echo
+    )
+    requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
+    lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
+        account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
+    )
+    upload_and_deploy(changer, assignments)
+    if not arguments.dry_run:
+        for line in client_advice.describe_remaining_client_steps(lease_summary):
+            changer.echo(line)
+    return 0

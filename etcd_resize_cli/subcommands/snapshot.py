@@ -1,0 +1,33 @@
+"""Define the subcommand ``etcd-resize snapshot``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.cloud import snapshots
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+    invoke_function,
+)
+from etcd_resize_cli.subcommands.output import print_function_response
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize snapshot``."""
+    parser.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
+    parser.add_argument("--check", action="store_true", help="also verify the snapshot with a test restore")
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Take a snapshot and print its URI, or list the existing snapshots."""
+    stack = get_cluster_stack(account, name)
+    if arguments.list:
+        for uri, details in snapshots.list_snapshots(account, stack).items():
+            print(f"{details}  {uri}")
+        return 0
+    response = invoke_function(account, stack, "upkeep", {"action": "snapshot"})
+    print(response.get("Snapshot") or " ".join(response.values()))
+    if arguments.check:
+        print_function_response(invoke_function(account, stack, "check", {}))
+    return 0

@@ -1,0 +1,65 @@
+"""Turn the options of the subcommands that change a stack into that change."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import uploads
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment import (
+    parameters,
+    release_template,
+    service_roles,
+)
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.diagnosis import (
+    summary,
+)
+from etcd_resize_cli.subcommands.output import create_console
+
+
+def upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None:
+    """Validate the ``NAME=VALUE`` parameters, upload the release, and create or update the stack."""
+    declared = release_template.get_parameter_types()
+    requested = parameters.parse_assignments(assignments, declared)
+    parameters.check_allowed_values(requested, release_template.get_allowed_values())
+    changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
+
+    def upload_release() -> str:
+        next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
+        changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
+        return uploads.upload_release(
+            changer.account, release_files.get_or_build_release_folder(), changer.echo
+        )
+
+    if stack := changer.deploy(upload_release, requested, declared):
+        changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
+        if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
+            changer.echo(outdated_notice)
+
+
+def build_stack_changer(account: Account, name: str, arguments: argparse.Namespace) -> StackChanger:
+    """Build a ``StackChanger`` from the command line options."""
+    return StackChanger(
+        account,
+        name,
+        create_console(),
+        arguments.role_arn,
+        dict(arguments.tag),
+        arguments.notification_arn,
+        arguments.termination_protection,
+        arguments.dry_run,
+        arguments,
+    )
+
+
+def build_changer_with_role(account: Account, name: str, arguments: argparse.Namespace) -> StackChanger:
+    """Build a ``StackChanger`` from the command line options, with the service role that the update should use.
+
+    Raise CommandError if that role is too old for the stack's release.
+    """
+    return service_roles.choose_service_role_and_prepare_stack(build_stack_changer(account, name, arguments))[
+        0
+    ]

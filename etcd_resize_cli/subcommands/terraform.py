@@ -1,0 +1,27 @@
+"""Define the subcommand ``etcd-resize terraform``."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
+from etcd_resize_cli.subcommands.options import (
+    add_vpc_argument,
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize terraform``."""
+    add_vpc_argument(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Print the Terraform configuration of the stack, for ``etcd-resize terraform > etcd.tf``."""
+    print(
+        upload_release_and_generate_terraform_config(
+            account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)
+        )
+    )
+    return 0

@@ -1,0 +1,62 @@
+"""Define the subcommand ``etcd-resize upgrade``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import (
+    get_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.deployment import (
+    replacement,
+    upgrade_checks,
+    versions,
+)
+from etcd_resize_cli.subcommands.options import (
+    add_stack_change_options,
+)
+from etcd_resize_cli.subcommands.stack_changes import (
+    build_changer_with_role,
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize upgrade``."""
+    parser.add_argument(
+        "versions",
+        nargs="*",
+        metavar="VERSION",
+        help="like 3.7.4, by default the newest patch release; intermediate releases with a sha256 can precede it",
+    )
+    add_stack_change_options(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Upgrade etcd, with one stack update for each minor version between the current and the target version."""
+    stack = require_updatable(get_cluster_stack(account, name))
+    upgrade_checks.check_no_custom_etcd_source(stack)
+    changer = build_changer_with_role(account, name, arguments)
+    current = stack.get_output("EtcdVersion")
+    upgrade_path = versions.plan_upgrade_steps(
+        current, arguments.versions or [upgrade_checks.find_newest_patch_release(current)]
+    )
+    if not upgrade_path:
+        changer.echo(f"{name} runs etcd {current} already.")
+        return 0
+    upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
+    upgrade_path = [
+        upgrade_checks.append_checksum_to_version_if_needed(account, stack, version, changer.echo)
+        for version in upgrade_path
+    ]
+    path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
+    changer.echo(f"{name}: etcd {path_text}. Each step replaces all members, one at a time.")
+    for number, version in enumerate(upgrade_path, 1):
+        plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
+        changed = {"EtcdVersion": version, **replacement.build_replacement_parameters(account, stack, ())}
+        updated = changer.update(stack, changed, plan=plan)
+        if updated is None:  # A dry run previews only the first step.
+            break
+        stack = updated
+    return 0

@@ -1,0 +1,44 @@
+"""Define the subcommand ``etcd-resize vpc``."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment import (
+    preflight,
+    service_roles,
+)
+from etcd_resize_cli.subcommands.options import (
+    add_vpc_argument,
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize vpc``."""
+    add_vpc_argument(parser)
+    parser.add_argument("--instance-type", default="", help="the instance type of the members")
+    parser.add_argument(
+        "--zones", action="store_true", help="print Zones for a new VPC of network.yaml instead"
+    )
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Print the network parameters that a cluster's stack needs, such as its VPC and subnets.
+
+    The output is meant for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``. With ``--zones``,
+    print the availability zones for a new VPC instead.
+    """
+    if arguments.zones:
+        print(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
+        return 0
+    defaults, notes = networks.get_or_choose_network_parameters(
+        account, name, arguments.vpc, arguments.instance_type
+    )
+    notes += preflight.collect_preflight_warnings(account, name, defaults)
+    print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
+    defaults |= service_roles.get_missing_permissions_boundary_parameter(account, name)
+    print(*(f"{key}={value}" for key, value in defaults.items()))
+    return 0

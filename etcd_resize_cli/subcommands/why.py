@@ -1,0 +1,38 @@
+"""Define the subcommand ``etcd-resize why``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
+from etcd_resize_cli.cloud.stacks import (
+    find_stack,
+)
+from etcd_resize_cli.deployment import (
+    failure_report,
+)
+from etcd_resize_cli.diagnosis import (
+    summary,
+)
+from etcd_resize_cli.errors import CommandError
+
+
+def run(account: Account, name: str, _: argparse.Namespace) -> int:
+    """Print the error messages of the stack's last failed operation, and what to do about them."""
+    if (stack := find_stack(account, name)) is None:
+        raise CommandError(f"there is no stack {name} in {account.region}: check --stack and --region")
+    client = account.client("cloudformation")
+    failures = find_last_failures(client, name)
+    if (
+        not stack.is_changing
+        and not summary.is_failed_status(stack.status)
+        and has_operation_after_failures(client, name, failures)
+    ):
+        print("A later change has succeeded, so this failure is resolved:")
+    print(failure_report.format_failures(failures) or "Nothing has failed.")
+    if not stack.was_created and (
+        bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
+    ):
+        print(bucket_notice)
+    return 0
