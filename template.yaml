@@ -261,8 +261,8 @@ Parameters:
     AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?
     ConstraintDescription: must be an object in a bucket without s3://, like my-bucket/etcd/authority.json
     Description: >-
-      The S3 object that holds the certificate authority of an existing cluster with TLS, written as bucket/key. The object
-      must be JSON with the two fields certificate and key, both in PEM format. Leave this empty for a new cluster.
+      The S3 object that holds your certificate authority, such as that of an existing cluster, written as bucket/key. The object
+      must be JSON with the two fields certificate and key, both in PEM format. If this is empty, the stack creates a CA.
   ImageId:
     Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
     Default: /aws/service/debian/release/13/latest/arm64

@@ -106,6 +106,34 @@ class CertificateAuthority:
             ):
                 return
 
+    def import_adopted_authority(self) -> None:
+        """Store the CA of an existing cluster as this cluster's CA number 1, with its chain and its revocation list.
+
+        The user's object is not read again, so the stored CA is the one that this event has verified. If the object
+        is a stack's export, its field ``revoked`` is ignored, because it lists members that may still be running.
+        """
+        document = self._ca_document
+        if len(self._trusted_authorities) > 1:
+            raise Refused(
+                f"{self._tls_settings.adopted_ca_location} holds two certificate authorities",
+                "upload only the certificate and the key of the one that signs",
+            )
+        record = {name: document[name] for name in ("certificate", "key", "crl") if name in document}
+        self._key_store.write_encrypted_pki_object(
+            self._cluster, CA_DOCUMENT, _encode_json({**record, "authorities": {"1": record}, "trusted": [1]})
+        )
+
+    def inherits_user_authority(self) -> bool:
+        """Return whether a new cluster starts with a CA that the user has uploaded, and no stack has exported."""
+        location = self._tls_settings.inherited_ca_location
+        return bool(location) and "authorities" not in _parse_ca_document(
+            location, self._key_store.read_object_from_other_bucket(location)
+        )
+
+    def has_signed(self, certificate_pem: str) -> bool:
+        """Return whether the CA that signs new certificates has also signed this one."""
+        return pki.is_issued_by(self._signing_ca, certificate_pem)
+
     def export_authorities(self, members: Iterable[ManagedMember], clients: ClientRegistry) -> bytes:
         """Serialize the CAs and their private keys as JSON, so that a restored cluster can accept the same clients.
 

@@ -173,6 +173,15 @@ def issue_member_certificate(
     )
 
 
+def is_issued_by(authority: CaKeyPair, certificate_pem: str) -> bool:
+    """Return whether ``certificate_pem`` is a certificate that ``authority`` has signed."""
+    try:
+        certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
+    except ValueError:
+        return False
+    return _has_signed(x509.load_pem_x509_certificate(authority.certificate.encode()), certificate)
+
+
 def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> bool:
     """Return whether a certificate must be renewed, because it is too old or ``authority`` has not signed it.
 

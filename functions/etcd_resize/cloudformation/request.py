@@ -50,7 +50,7 @@ class TlsSettings:
     domain: str = ""
     """The domain of the DNS names in the members' certificates, or empty if they have no such names."""
     inherited_ca_location: str = ""
-    """The location of the CA that a restored cluster starts with as ``<bucket>/<key>``, or empty to create a new CA."""
+    """The location of the CA that the stack imports as its own, as ``<bucket>/<key>``, or empty to create a new CA."""
 
 
 @dataclass(frozen=True)
@@ -301,7 +301,7 @@ def _find_property_conflicts(values: Mapping[str, Any]) -> list[str]:
     if values.get("HostedZoneId") and not values.get("Domain", "?"):
         problems.append("HostedZoneId needs a Domain: set Domain to a name in that zone")
     endpoints = values.get("ExistingEndpoints")
-    if endpoints and values.get("TlsAuthorities", (1,)) != (1,):
+    if endpoints and values.get("ExistingTlsBucketKey") and values.get("TlsAuthorities", (1,)) != (1,):
         problems.append("TlsAuthorities is only for the stack that created the cluster: leave it at 1 here")
     if endpoints and _has_restore_source(values):
         problems.append("RestoreFrom is only for a new cluster: leave RestoreFrom or ExistingEndpoints empty")
@@ -313,15 +313,10 @@ def _find_property_conflicts(values: Mapping[str, Any]) -> list[str]:
         problems.append(
             f"ExistingEndpoints has {quote_input(mismatched[0])}, but Tls is {tls_value}: {advice}"
         )
-    if values.get("ExistingTlsBucketKey"):
-        if not tls:
-            problems.append(
-                "ExistingTlsBucketKey is set, but Tls is off: set Tls=on, or leave ExistingTlsBucketKey empty"
-            )
-        elif not (endpoints or _has_restore_source(values)):
-            problems.append(
-                "ExistingTlsBucketKey is only for ExistingEndpoints or RestoreFrom: leave it empty for a new cluster"
-            )
+    if values.get("ExistingTlsBucketKey") and not tls:
+        problems.append(
+            "ExistingTlsBucketKey is set, but Tls is off: set Tls=on, or leave ExistingTlsBucketKey empty"
+        )
     return problems
 
 

@@ -351,10 +351,11 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
     blocker = wait_if_no_quorum(view) or refuse_if_alarm(view, change.quota)
     if not change.managed_addresses:
         blocker = blocker or refuse_if_unreachable_urls(external_voters, unresolved_names)
-    if change.takes_ownership and external_voters:
-        labels = format_member_labels(external_voters)
+    external_members = [member for member in view.members if not member.hosts & change.managed_addresses]
+    if change.takes_ownership and external_members:
+        labels = format_member_labels(external_members)
         reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels} with it"
-        advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
+        advice = "set ExistingEndpoints again. To remove these members, run etcd-resize adopt"
         blocker = blocker or Refuse(reason, advice)
     if change.replaces_members or change.size > len(change.managed_addresses):
         blocker = blocker or refuse_if_downgrade_enabled(view)

@@ -158,6 +158,20 @@ def _is_resumable_cluster(state: State, view: ClusterView) -> bool:
     return bool(checkpoint and checkpoint.can_resume and checkpoint.cluster_id == view.cluster_id)
 
 
+def check_stack_owns_cluster(stack: Stack) -> None:
+    """Raise Refused if the stack has joined an existing cluster, and has not taken it over."""
+    if stack.settings.endpoints:
+        tls = stack.settings.tls_settings
+        same_ca = (
+            f", and ExistingTlsBucketKey={tls.adopted_ca_location}" if tls and tls.adopted_ca_location else ""
+        )
+        raise Refused(
+            "the stack has ExistingEndpoints, so it does not own the cluster",
+            "to take it over, run etcd-resize adopt. Without a quorum, start the members again, or restore the newest"
+            f" snapshot with --stack and the name of a new stack{same_ca}",
+        )
+
+
 def check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:
     """Raise Refused if the cluster has any members that do not belong to this stack."""
     if foreign_members:

@@ -53,7 +53,7 @@ from etcd_resize.planning.recovery_sources import (
     may_indicate_damaged_data,
 )
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
-from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_no_foreign_members
+from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_stack_owns_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.preview import RecoveryPreviewer
 from etcd_resize.recovery.sources import RepairSources
@@ -86,7 +86,7 @@ def handle_recovery_request(services: Services, event: Mapping[str, Any], budget
         stack = Stack(services, request.stack)
         state = backfill_recovery_phase(stack.reload_state_and_check_ready_for_change(is_recovery=True))
         _check_no_other_recovery_runs(state, request, services.clock.time())
-        check_no_foreign_members(stack.settings.endpoints, has_quorum=True)
+        check_stack_owns_cluster(stack)
         preparation = DataPreparation(stack, state, request, deadline)
         if request.dry_run:
             return RecoveryPreviewer(stack, request, preparation).build_reply(state)

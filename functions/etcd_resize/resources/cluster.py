@@ -16,6 +16,7 @@ from etcd_resize.aws import Forbidden
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
+from etcd_resize.engine.ca_import import backfill_peer_name_checks
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
@@ -28,6 +29,7 @@ from etcd_resize.maintenance.renewal import (
     revoke_certificates_of_removed_members,
     rotate_certificate_authority,
 )
+from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
 from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
@@ -203,7 +205,8 @@ def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
     foreign_voters = [
         member for member in view.voters if member.health.serving and not member.hosts & own_hosts
     ]
-    if foreign_voters and view.has_quorum:
+    has_own_voters = any(member.hosts & own_hosts for member in view.voters)
+    if foreign_voters and has_own_voters and view.has_quorum:
         raise Refused(
             f"{format_member_labels(foreign_voters)} would lose the quorum",
             f"delete the stack of these members, then run etcd-resize delete"
@@ -311,6 +314,7 @@ class ClusterReconciler:
             )
         else:
             self._resize_ignoring_failure_in_rollback(desired_entries)
+        backfill_peer_name_checks(self._stack)
         rotate_certificate_authority(self.executor)
         return self._ensure_dns_names_and_build_response()
 
@@ -565,6 +569,8 @@ class ClusterReconciler:
         use_dns_names = self._add_dns_names_and_check_usable()
         state = self._stack.state
         current_settings = {**dict(self._settings.launch_settings), "Release": AGENT_VERSION}
+        if self._stack.authority and not self._settings.endpoints:
+            current_settings[PEER_NAME_CHECK] = "on"
         attributes_to_send = {
             **dict(state.response),
             "Outdated": response.format_outdated_members(state, current_settings),

@@ -15,6 +15,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
+from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.records import MemberRecord, build_cluster_token, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 
@@ -142,6 +143,7 @@ def _build_and_store_launch_attributes(
         **dict(settings.launch_settings),
         "EtcdVersion": spec.version or releases.DISTRIBUTION,
         "Release": AGENT_VERSION,
+        **({PEER_NAME_CHECK: "on" if spec.peer_common_name else "off"} if identity.tls else {}),
     }
     record = MemberRecord(
         "added", request.request_id, tuple(attributes.items()), tuple(instance_settings.items())

@@ -27,6 +27,7 @@ from etcd_resize.cloudformation.request import Request, Settings, parse_stored_s
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
+from etcd_resize.engine import ca_import
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -427,13 +428,7 @@ def _validate_and_prepare_settings(
             lock=state.lock,
         )
     previous_properties = dict(record.previous_properties)
-    _check_tls_unchanged(
-        settings,
-        state,
-        previous_properties.get("ExistingTlsBucketKey", "")
-        if previous_properties.get("ExistingEndpoints")
-        else "",
-    )
+    _check_tls_unchanged(settings, state)
     _check_volume_fits_database_quota(settings, state, record)
     image = services.instances.describe_image(settings.image_id)
     record = replace(
@@ -443,6 +438,7 @@ def _validate_and_prepare_settings(
     if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
         _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
     stack.stored_settings = record
+    ca_import.select_and_verify_authority(stack, state)
     _ensure_ca_and_check_credentials_readable(stack)
     if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
         _check_offsite_bucket_by_writing_copies(stack, state)
@@ -495,6 +491,8 @@ def _validate_and_prepare_settings(
     if legacy_records:
         takeover.write_migrated_state(services, request.prefix, state, state_version)
         record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
+    warnings.append(ca_import.build_shared_ca_warning(stack))
+    ca_import.import_authority_if_pending(stack)
     record = replace(record, version=version, warnings=tuple(filter(None, warnings)))
     for warning in record.warnings:
         logger.warning("%s", warning)
@@ -613,7 +611,8 @@ def _ensure_ca_and_check_credentials_readable(stack: Stack) -> None:
         _retry_until_permitted(
             stack.services, lambda: stack.services.secrets.read_password(stack.settings.secret)
         )
-    _ensure_certificate_authorities(stack)
+    if not ca_import.is_import_pending(stack):
+        _ensure_certificate_authorities(stack)
     if stack.authority:
         stack.authority.get_ca_bundle()
 
@@ -665,21 +664,8 @@ def _mirror_etcd_and_iter_download_urls(
         yield PACKAGE_MIRROR_BY_IMAGE_OWNER[image.owner]
 
 
-def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str) -> None:
-    """Raise Refused if the update turns TLS on or off, or stops using the CA of an adopted cluster.
-
-    ``adopted_location`` is where the CA of an existing cluster was stored until now. The members trust no other CA.
-    """
-    if (
-        state.members
-        and adopted_location
-        and settings.tls_settings
-        and not settings.tls_settings.adopted_ca_location
-    ):
-        raise Refused(
-            f"the members' certificates were signed by the CA at {adopted_location}",
-            "set ExistingTlsBucketKey and ExistingEndpoints again",
-        )
+def _check_tls_unchanged(settings: Settings, state: State) -> None:
+    """Raise Refused if the update turns TLS on or off."""
     member_tls_modes = {managed.identity.tls for managed in state.members}
     if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
         current = "on" if True in member_tls_modes else "off"

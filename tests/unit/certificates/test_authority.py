@@ -232,22 +232,6 @@ def test_adopted_authority_does_not_restrict_peer_common_name() -> None:
     assert "ETCD_PEER_CERT_ALLOWED_CN" not in adopted.render_user_data(IDENTITY)
 
 
-def test_a_stack_that_has_joined_keeps_the_authority_of_the_cluster() -> None:
-    """This holds even after all foreign members have left, because no member would trust a new authority."""
-    own = create_tls_stack()
-    world = FakeStack(
-        clock=own.clock,
-        existing={"m1": "10.9.0.1"},
-        settings={"Tls": "on", "ExistingTlsBucketKey": "theirs/authority"},
-        bucket=FakeBucket(key_store={"theirs/authority": own.bucket.key_store["etcd/pki/authority"]}),
-    )
-    world.create_cluster(1)
-    objects_before = dict(world.bucket.key_store)
-    with pytest.raises(Refused, match=r"CA at theirs/authority: set ExistingTlsBucketKey and Existing"):
-        world.send_settings_event(ExistingTlsBucketKey="", ExistingEndpoints="")
-    assert world.bucket.key_store == objects_before
-
-
 def test_bucket_error_for_keys_is_reported_before_instances_are_created() -> None:
     with pytest.raises(EtcdResizeError, match="AccessDenied"):
         FakeStack(

@@ -296,7 +296,5 @@ def test_release_0_2_finds_signing_authority() -> None:
 
 
 def test_only_creating_stack_can_rotate_authority() -> None:
-    with pytest.raises(
-        EtcdResizeError, match="TlsAuthorities is only for the stack that created the cluster"
-    ):
+    with pytest.raises(EtcdResizeError, match="TlsAuthorities can change only after"):
         CrashableStack(existing={"m1": "10.9.0.1"}, settings={"Tls": "on", "TlsAuthorities": "1,2"})

@@ -131,7 +131,6 @@ def test_invalid_member_property_is_named_in_error(change: dict[str, str], messa
         ({"TimeoutSeconds": "900"}, "TimeoutSeconds '900' must be a whole number from 5 to 840"),
         ({"Tls": "yes"}, "Tls 'yes' must be on or off"),
         ({"ExistingTlsBucketKey": "no-slash"}, "'no-slash' must be an object in a bucket like bucket/key"),
-        ({"Tls": "on", "ExistingTlsBucketKey": "their/key"}, "ExistingTlsBucketKey is only for ExistingEndpoints"),
         (
             {"Tls": "on", "ExistingEndpoints": "http://10.0.0.9:2379"},
             "ExistingEndpoints has 'http://10.0.0.9:2379', but Tls is on: set Tls=off",

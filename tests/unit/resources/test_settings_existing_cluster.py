@@ -115,7 +115,7 @@ def test_members_are_removed_after_all_foreign_members_were_replaced() -> None:
 
 
 def test_a_migrated_cluster_is_deleted_with_the_stack_after_a_last_snapshot() -> None:
-    """With TLS, ``ExistingEndpoints`` must stay set. The deletion used to fail at the last member, with no snapshot."""
+    """``ExistingEndpoints`` is still set. The deletion used to fail at the last member, with no snapshot."""
     world = FakeStack(existing=EXISTING_MEMBERS)
     members = world.create_cluster(3)
     world.etcd.members = [member for member in world.etcd.members if member.name not in EXISTING_MEMBERS]

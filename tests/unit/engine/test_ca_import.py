@@ -1,0 +1,167 @@
+"""Test that a stack imports only the CA that its members trust, and only after all checks."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.certificates import pki
+from etcd_resize.errors import Refused
+from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from tests.support import events
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_stack import FakeStack
+
+LOCATION, OWN_CA = "theirs/authority.json", "etcd/pki/authority"
+SETTINGS = {"Tls": "on", "ExistingTlsBucketKey": LOCATION, "Replacements": " ".join(["blue"] * 8)}
+
+
+def create_ca_document() -> bytes:
+    authority = pki.create_ca("theirs", FakeClock().time())
+    return json.dumps({"certificate": authority.certificate, "key": authority.key}).encode()
+
+
+@pytest.fixture
+def joined() -> FakeStack:
+    """Return a stack whose three members have joined the member ``old``."""
+    bucket = FakeBucket(key_store={LOCATION: create_ca_document()})
+    world = FakeStack(existing={"old": "10.9.0.1"}, settings=dict(SETTINGS), bucket=bucket)
+    world.resize(3)
+    return world
+
+
+@pytest.fixture
+def migrated(joined: FakeStack) -> FakeStack:
+    """Return the joined stack after the member ``old`` has been removed."""
+    del joined.etcd.members[0]
+    joined.etcd.leader = joined.etcd.members[0].id
+    return joined
+
+
+def assert_refused_without_changing_keys(world: FakeStack, message: str, **changes: str) -> None:
+    before = dict(world.bucket.key_store)
+    assert message in world.deploy(3, **changes).reason
+    assert world.bucket.key_store == before
+
+
+def test_import_keeps_the_instances_and_allows_a_change_of_the_ca(migrated: FakeStack) -> None:
+    entries, keys = migrated.member_entries, migrated.bucket.key_store
+    assert migrated.send_settings_event(ExistingEndpoints="")["Warnings"] == SHARED_CA_WARNING
+    assert json.loads(keys.pop(LOCATION)).items() <= json.loads(keys[OWN_CA]).items()
+    for numbers in ("1", "1,2", "2,1", "2"):
+        migrated.resize(3, TlsAuthorities=numbers)
+    migrated.resize(3, ExistingTlsBucketKey="")
+    assert migrated.member_entries == entries
+
+
+@pytest.mark.parametrize("is_learner", [False, True])
+def test_nothing_is_imported_while_another_member_is_left(joined: FakeStack, *, is_learner: bool) -> None:
+    joined.etcd.members[0] = replace(joined.etcd.members[0], is_learner=is_learner)
+    joined.etcd.leader = joined.etcd.members[1].id
+    assert_refused_without_changing_keys(joined, "run etcd-resize adopt", ExistingEndpoints="")
+
+
+def test_nothing_is_imported_if_a_late_check_fails(migrated: FakeStack) -> None:
+    migrated.unreachable_url_parts = ("",)
+    assert_refused_without_changing_keys(migrated, "cannot reach", ExistingEndpoints="", EtcdVersion="3.5.36")
+
+
+def test_overwritten_object_is_not_imported(migrated: FakeStack) -> None:
+    migrated.bucket.key_store[LOCATION] = create_ca_document()
+    assert_refused_without_changing_keys(migrated, "has not signed", ExistingEndpoints="")
+
+
+def test_ca_is_not_imported_without_evidence(migrated: FakeStack) -> None:
+    migrated.machines.clear()
+    assert_refused_without_changing_keys(migrated, "cannot be verified", ExistingEndpoints="")
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"ExistingTlsBucketKey": "theirs/other"}, f"signed by the CA at {LOCATION}"),
+        ({"ExistingTlsBucketKey": "theirs/other", "ExistingEndpoints": ""}, "signed by the CA"),
+        ({"ExistingTlsBucketKey": "", "ExistingEndpoints": ""}, "signed by the CA"),
+        ({"TlsAuthorities": "1,2", "ExistingEndpoints": ""}, "set TlsAuthorities=1"),
+        ({"Release": "99.0.0", "ExistingEndpoints": ""}, "first deploy the release"),
+    ],
+)
+def test_risky_changes_must_wait_for_the_import(
+    migrated: FakeStack, changes: dict[str, str], message: str
+) -> None:
+    migrated.bucket.key_store["theirs/other"] = create_ca_document()
+    assert_refused_without_changing_keys(migrated, message, **changes)
+
+
+def test_import_can_be_rolled_back_and_repeated(migrated: FakeStack) -> None:
+    migrated.install_error = "no package"
+    assert "no package" in migrated.deploy(4, ExistingEndpoints="").reason
+    assert migrated.stack().settings.endpoints
+    migrated.install_error = ""
+    migrated.resize(4)
+    migrated.resize(5, ExistingEndpoints="")
+    assert len({machine.authorities for machine in migrated.machines.values()}) == 1
+
+
+def test_import_neither_adds_nor_drops_revocations(migrated: FakeStack) -> None:
+    migrated.resize(3, Replace1="green")
+    keys, stack = migrated.bucket.key_store, migrated.stack()
+    revoked = keys["etcd/pki/revoked"]
+    assert stack.authority
+    # An export lists the certificates of the running members as revoked.
+    clients = migrated.bucket.read_client_certificate_registry(stack.prefix)
+    keys[LOCATION] = stack.authority.export_authorities(stack.state.members, clients)
+    migrated.resize(3, ExistingEndpoints="")
+    assert keys["etcd/pki/revoked"] == revoked != b"{}"
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["current", "release-0.7"])
+def test_members_that_accept_any_peer_are_outdated_until_replaced(
+    migrated: FakeStack, *, is_recorded: bool
+) -> None:
+    assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "none"
+    if not is_recorded:
+        state, version = migrated.bucket.read_state(events.STATE_PREFIX)
+        members = tuple(
+            replace(managed, settings=tuple(item for item in managed.settings if item[0] != PEER_NAME_CHECK))
+            for managed in state.members
+        )
+        migrated.bucket.write_state(events.STATE_PREFIX, replace(state, members=members), version)
+    migrated.resize(3, ExistingEndpoints="", Replace1="green")
+    migrated.resize(3, ExistingTlsBucketKey="", Replace2="green")
+    assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "etcd-3 (PeerNameCheck)"
+
+
+def test_new_cluster_imports_the_users_ca_with_a_warning() -> None:
+    document = create_ca_document()
+    world = FakeStack(settings=dict(SETTINGS), bucket=FakeBucket(key_store={LOCATION: document}))
+    assert world.stack().stored_settings.warnings == (SHARED_CA_WARNING,)
+    del world.bucket.key_store[LOCATION]
+    world.resize(3)
+    assert {machine.authorities for machine in world.machines.values()} == {
+        json.loads(document)["certificate"]
+    }
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "message"),
+    [("", "already has a certificate authority"), ("https://10.0.0.2:2379", "has not signed")],
+)
+def test_running_cluster_refuses_another_ca(endpoints: str, message: str) -> None:
+    world = FakeStack(settings={"Tls": "on"}, bucket=FakeBucket(key_store={LOCATION: create_ca_document()}))
+    world.resize(3)
+    assert_refused_without_changing_keys(
+        world, message, ExistingTlsBucketKey=LOCATION, ExistingEndpoints=endpoints
+    )
+
+
+def test_stack_can_give_up_its_cluster_after_a_change_of_the_ca() -> None:
+    world = FakeStack(settings={"Tls": "on"})
+    for numbers in ("1", "1,2", "2,1", "2"):
+        world.resize(3, TlsAuthorities=numbers)
+    world.resize(3, ExistingEndpoints="https://10.0.0.2:2379")
+    with pytest.raises(Refused, match=r"set TlsAuthorities=2$"):
+        world.send_settings_event(TlsAuthorities="2,3")
