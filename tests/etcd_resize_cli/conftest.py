@@ -7,13 +7,21 @@ from collections.abc import Iterator
 import pytest
 
 from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.deployment import preflight
+from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.diagnosis import outdated_role
 from tests.support.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True)
 def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(roles, "find_service_role", lambda _: None)
+    for module in (roles, service_roles, outdated_role):
+        monkeypatch.setattr(module, "find_service_role", lambda _: None)
+
+
+@pytest.fixture(autouse=True)
+def _without_instance_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep boto3 from asking the instance metadata service for credentials if a test lacks a fake."""
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
 
 
 @pytest.fixture(autouse=True)
