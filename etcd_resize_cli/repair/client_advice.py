@@ -14,8 +14,21 @@ MAX_NAMES_SHOWN = 20
 PATRONI_PAGE = "docs/patroni.md#restore-a-snapshot"
 SAFE_ORDER_PAGE = "docs/patroni.md#the-safe-order"
 INTERRUPTED_RECOVERY_NOTICE = (
-    "If the interrupted command has replaced the data, restart every client that logs in with a password, and resume"
-    " Patroni. See docs/operations.md#clients-after-a-restore-or-repair"
+    "If the interrupted command has replaced the data, restart every client that logs in with a password, except"
+    f" Patroni. Do not restart or resume Patroni before you have read {PATRONI_PAGE}"
+)
+_COMPARE_NODES_STEP = """\
+Run pg_controldata on every node, and choose one node. The first difference decides:
+       a. the highest timeline, which is the greater of "Latest checkpoint's TimeLineID" and \
+"Min recovery ending loc's timeline"
+       b. a primary, whose "Database cluster state" is neither "shut down in recovery" nor "in archive recovery"
+       c. the highest "Minimum recovery ending location"
+       d. the highest "Latest checkpoint location"
+     Do not continue if a node cannot be read, if the highest timeline has two primaries, or if another node has a \
+later "Time of latest checkpoint" than the chosen one. First find out which node accepted the last writes: see \
+docs/patroni.md#missing-or-conflicting-evidence"""
+_START_OTHER_NODES_STEP = (
+    "Only when patronictl list shows the chosen node as Leader, start Patroni on the other nodes."
 )
 _CITUS_PREFIX_PARTS = 3
 """The prefix of a Citus group consists of at least a namespace, a scope and the group's number."""
@@ -32,17 +45,15 @@ def describe_client_steps(summary: LeaseSummary | None, *, had_users: bool = Fal
         yield (
             f"The Patroni clusters {format_names(summary.paused_prefixes)} will be paused, so that no outdated"
             " PostgreSQL takes over. A primary that becomes read-only while etcd is down stays so until you resume"
-            " its cluster. Afterwards:"
+            " its cluster. When etcd is back, follow these steps for each cluster:"
         )
-        yield from _describe_resume_steps(summary, had_users=had_users)
+        yield from _describe_resume_steps(summary)
     if unpaused := _find_unpaused_prefixes(summary):
         yield f"The Patroni clusters {format_names(unpaused)} will not be paused."
         yield "An outdated PostgreSQL can become their primary. To lose no row, this order is required:"
-        yield (
-            "  1. Before you go on, note each primary. Stop Patroni and PostgreSQL on its replicas, then on the"
-            " primary."
+        yield from _describe_safe_order(
+            "Before you go on, stop Patroni and PostgreSQL on every node.", unpaused
         )
-        yield from _describe_safe_order_after_stop(unpaused)
     yield from _describe_unknown_patroni_clusters(summary)
 
 
@@ -57,13 +68,14 @@ def describe_remaining_client_steps(
     if summary and summary.paused_prefixes:
         yield (
             f"The Patroni clusters {format_names(summary.paused_prefixes)} are paused, and may be read-only."
-            " Resume them now:"
+            " Follow these steps for each cluster now:"
         )
-        yield from _describe_resume_steps(summary, had_users=had_users)
+        yield from _describe_resume_steps(summary)
     if unpaused := _find_unpaused_prefixes(summary):
         yield f"The Patroni clusters {format_names(unpaused)} are not paused. Finish the required order:"
-        yield "  1. Check that Patroni and PostgreSQL are stopped. If not, stop the replicas, then the primary."
-        yield from _describe_safe_order_after_stop(unpaused)
+        yield from _describe_safe_order(
+            "Stop Patroni and PostgreSQL on every node where they still run.", unpaused
+        )
     yield from _describe_unknown_patroni_clusters(summary)
 
 
@@ -77,29 +89,47 @@ def _find_unpaused_prefixes(summary: LeaseSummary | None) -> list[str]:
     return sorted({*summary.patroni_prefixes} - {*summary.paused_prefixes}) if summary else []
 
 
-def _describe_resume_steps(summary: LeaseSummary, *, had_users: bool) -> Iterator[str]:
-    steps = [
-        (
-            "Check that patronictl list shows the last primary, and all other nodes, as running or streaming."
-            " Start a stopped node with patronictl restart."
-        ),
-        f"Run {_format_patronictl_command('resume', summary.paused_prefixes)}.",
-    ]
-    if summary.auth_enabled or had_users:
-        steps.insert(0, "Restart Patroni on all nodes.")
-    yield from (f"  {number}. {step}" for number, step in enumerate(steps, 1))
+def _describe_resume_steps(summary: LeaseSummary) -> Iterator[str]:
+    """Yield the procedure that makes the last primary of a paused cluster its leader again.
+
+    While Patroni is paused, any running primary takes the free lock. Afterwards, the leader race ignores timelines
+    by default. The chosen node is therefore certain to win only if no other node runs.
+    """
+    yield from _number_steps(
+        "If patronictl list shows a Leader, and pg_stat_replication on it shows every other node as streaming,"
+        " run patronictl resume, and skip the other steps.",
+        "Stop Patroni on every node. Then stop PostgreSQL on every node with pg_ctl stop, and wait until it has"
+        " stopped.",
+        _COMPARE_NODES_STEP,
+        "Start Patroni on the chosen node only."
+        f" Run {_format_patronictl_command('resume', summary.paused_prefixes)}."
+        " If the node stays a running Replica, run patronictl failover --candidate <node> --force.",
+        _START_OTHER_NODES_STEP,
+    )
     if summary.previously_paused_prefixes:
         yield f"These were already paused before: {format_names(summary.previously_paused_prefixes)}."
-    yield f"Do not resume a cluster while its last primary is missing. See {PATRONI_PAGE}"
-
-
-def _describe_safe_order_after_stop(prefixes: Sequence[str]) -> Iterator[str]:
     yield (
-        f"  2. When etcd answers again, run {_format_patronictl_command('remove', prefixes)}."
-        " This deletes only Patroni's old keys in etcd."
+        "Do not start or restart a node in any other way, because a former primary can take over, and rows are then"
+        f" lost. Scripts need the same steps. See {PATRONI_PAGE}"
     )
-    yield "  3. Start Patroni on the primary. When patronictl list shows it as Leader, start the replicas."
-    yield f"If a primary is down, it still starts first. See {SAFE_ORDER_PAGE}"
+
+
+def _describe_safe_order(stop_step: str, prefixes: Sequence[str]) -> Iterator[str]:
+    """Yield the procedure for the Patroni clusters that are not paused, beginning with ``stop_step``."""
+    yield from _number_steps(
+        f"{stop_step} If a node accepts writes, stop it last.",
+        _COMPARE_NODES_STEP,
+        f"When etcd answers again, run {_format_patronictl_command('remove', prefixes)}."
+        " This deletes only Patroni's old keys in etcd.",
+        "Start Patroni on the chosen node only.",
+        _START_OTHER_NODES_STEP,
+    )
+    yield f"Keep Patroni from starting on a node that boots in the meantime. See {SAFE_ORDER_PAGE}"
+
+
+def _number_steps(*steps: str) -> Iterator[str]:
+    for number, step in enumerate(steps, 1):
+        yield from f"  {number}. {step}".splitlines()
 
 
 def _describe_unknown_patroni_clusters(summary: LeaseSummary | None) -> Iterator[str]:
@@ -127,7 +157,8 @@ def _describe_logins(summary: LeaseSummary | None, *, had_users: bool) -> Iterat
     users = f" (users: {format_names(summary.password_users)})" if summary and summary.password_users else ""
     yield (
         f"{lead} every client that logs in with a password{users} when etcd is back. Otherwise its calls can hang,"
-        " although etcd is healthy. Clients that use only a certificate need no restart."
+        " although etcd is healthy. Clients that use only a certificate need no restart. Restart Patroni"
+        f" only as part of the steps in {PATRONI_PAGE}"
     )
 
 

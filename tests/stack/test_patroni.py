@@ -144,7 +144,7 @@ def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, versio
     question, _, result = printed.partition("Type the name of the stack")
     assert "/service/orders/ will be paused" in " ".join(question.split())
     assert "patronictl resume orders" in " ".join(result.split())
-    pair.resume()
+    pair.operator.resume_paused_cluster()
     pair.assert_no_rows_lost()
 
 
@@ -168,7 +168,7 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         pair.switch_over_and_diverge("sync" if pair is synchronous else "replica")
 
     def restart_in_safe_order(pair: PatroniPair) -> None:
-        pair.restart_in_safe_order()
+        pair.operator.finish_safe_order()
         pair.assert_no_rows_lost()
         assert "maximum_lag_on_failover: 65536" in pair.old.run_commands(["patronictl show-config"])
 
@@ -183,7 +183,7 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         slow.new.send_signal(signal.SIGSTOP)
         list(pool.map(Node.stop, [pair.old for pair in pairs]))
         list(pool.map(Node.stop, [restarted.new, synchronous.new]))
-        slow.new.kill()  # systemd does this after its timeout. PostgreSQL keeps running.
+        slow.operator.stop_nodes()  # Its Patroni hangs, and is killed while PostgreSQL keeps running.
         printed = stack.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
         list(pool.map(restart_in_safe_order, pairs))
     question = printed.partition("Type the name of the stack")[0]

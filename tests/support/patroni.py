@@ -54,8 +54,11 @@ VERSIONS_WITHOUT_LOGIN_RETRY = ("3.0.2", "4.0.6")
 """The tested versions that do not log in again when etcd rejects their token during the renewal of a lease."""
 FAST_LOOP_SETTINGS = {"ttl": 30, "loop_wait": 2, "retry_timeout": 5}
 """The dynamic configuration for tests that wait for many iterations of Patroni's loop."""
+STOP_TIMEOUT_SECONDS = 10
+"""How long systemd waits for Patroni to stop, and pg_ctl for PostgreSQL."""
 LOCK_RENEWED_MESSAGE = "the leader with the lock"
 WRITE_LOOP_SQL = "insert into beats select clock_timestamp() \\watch 0.05\n"
+END_STREAM_SQL = "select count(pg_terminate_backend(pid)) from pg_stat_replication where usename = '{}'"
 MAX_WRITE_GAP_SECONDS = 2.0
 """How long a write may take. If PostgreSQL loses the leadership, it restarts and the writer exits."""
 LONGEST_GAP_SQL = (
@@ -99,14 +102,14 @@ class Node:
         self._process: subprocess.Popen[bytes] | None = None
 
     def render_configuration(self, settings: Settings, refused: str = "") -> str:
-        """Render this node's patroni.yml. ``refused`` names a node that may not replicate from this one."""
+        """Render this node's patroni.yml. ``refused`` lists the nodes that may not replicate from this one."""
         configuration = CONFIGURATION_TEMPLATE.format(
             name=self.name,
             address=self._address,
             folder=self._folder,
             programs=self._programs,
             dynamic=yaml.safe_dump(dict(settings.dynamic), default_flow_style=True, width=1000),
-            refused=refused and f"host replication {refused} all reject, ",
+            refused=refused and f"'host replication {refused} all reject', ",
         )
         return f"{settings.etcd}scope: {settings.scope}{configuration}"
 
@@ -140,6 +143,14 @@ class Node:
         assert self._process
         self._process.terminate()
         self._process.wait(60)
+
+    def stop_or_kill(self) -> None:
+        """Stop Patroni if it runs, and kill it after a timeout, as systemd does."""
+        if self._process:
+            self._process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(STOP_TIMEOUT_SECONDS)
+            self.kill()
 
     def kill(self) -> None:
         """Kill Patroni, and leave PostgreSQL running."""
@@ -186,6 +197,23 @@ class Node:
         assert process.returncode == 0, process.stdout
         return process.stdout
 
+    def run_as_postgres(self, line: str) -> str:
+        """Run a line in a shell of PostgreSQL's user on this node, and return its output even if it fails."""
+        return subprocess.run(
+            [*RUN_AS_POSTGRES, "sh", "-c", line],
+            env={
+                "PATH": f"{self._programs}{os.pathsep}{os.environ['PATH']}",
+                "PGDATA": str(self._folder / "data"),
+                "PGHOST": self._address,
+                "PGCTLTIMEOUT": str(STOP_TIMEOUT_SECONDS),
+            },
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=120,
+            check=False,
+        ).stdout
+
     @property
     def log(self) -> str:
         """Return the combined log of Patroni and PostgreSQL."""
@@ -205,14 +233,6 @@ class Node:
                 return True
         except OSError:  # The node has another role, or does not respond yet.
             return False
-
-    def read_member_states(self) -> dict[str, str]:
-        """Return the state of each member as ``patronictl list`` shows it, or nothing if the node does not know."""
-        try:
-            with urllib.request.urlopen(f"http://{self._address}:8008/cluster", timeout=5) as response:
-                return {member["name"]: member["state"] for member in json.load(response)["members"]}
-        except OSError:  # The node does not respond, or cannot reach etcd.
-            return {}
 
     def wait_for_role(self, role: str) -> None:
         """Wait until Patroni's REST API confirms the role."""
@@ -267,6 +287,20 @@ class Node:
         replica.launch()
         replica.wait_for_query_result("select status from pg_stat_wal_receiver", "streaming")
         replica.wait_for_role("replica")
+
+    def reject_replicas(self, *replicas: Node) -> None:
+        """Disconnect these replicas from this node, and reject them from now on."""
+        self.write_configuration(self.settings, refused=",".join(replica.name for replica in replicas))
+        self.send_signal(signal.SIGHUP)
+        self.wait_for_query_result("select count(*) from pg_hba_file_rules where auth_method = 'reject'", "1")
+        self.run_query("select pg_reload_conf()")
+        for replica in replicas:
+            self.wait_for_query_result(END_STREAM_SQL.format(replica.name), "0")
+
+    def accept_replicas(self) -> None:
+        """Let all replicas connect to this node again."""
+        self.write_configuration(self.settings)
+        self.send_signal(signal.SIGHUP)
 
     def _build_psql_command(self) -> list[str]:
         options = ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]

@@ -33,7 +33,7 @@ def test_paused_clusters_are_named_with_the_command_that_resumes_them(describe: 
 def test_clients_with_passwords_must_be_restarted(describe: Describe) -> None:
     text = "\n".join(describe(replace(PAUSED, auth_enabled=True, password_users=("orders", "root"))))
     assert "Restart every client that logs in with a password (users: orders, root)" in text
-    assert "1. Restart Patroni on all nodes." in text
+    assert "Restart Patroni only as part of the steps" in text
     assert next(describe(NOTHING, had_users=True)).startswith("Restart every client")
 
 

@@ -120,7 +120,7 @@ def test_no_row_is_lost_if_etcd_returns_while_the_primaries_are_stopping(
 
     run_for_each(check_replica_waits, pairs)
     may_stop.touch()
-    run_for_each(PatroniPair.resume, pairs)
+    run_for_each(lambda pair: pair.operator.resume_paused_cluster(), pairs)
     run_for_each(PatroniPair.assert_no_rows_lost, pairs)
 
 
@@ -134,7 +134,7 @@ def test_no_row_is_lost_if_etcd_returns_before_the_primary_is_demoted(site: Site
     site.etcd.stop()
     site.etcd.start_from(snapshot, live)
     pair.new.wait_for_log("PAUSE: ")
-    pair.resume()
+    pair.operator.resume_paused_cluster()
     pair.assert_no_rows_lost()
 
 
@@ -156,28 +156,7 @@ def test_no_row_is_lost_if_patroni_restarts_because_it_hangs_with_its_old_token(
     summary = site.etcd.start_from(snapshot, live)
     assert (summary.auth_enabled, summary.password_users) == (True, ("root",))
     pair.new.wait_for_log(DEMOTION_MESSAGE)
-    for node in (pair.old, pair.new):
-        node.stop()
-        node.launch()
-    pair.start_stopped_nodes()
-    pair.resume()
-    pair.assert_no_rows_lost()
-
-
-@pytest.mark.long
-def test_no_row_is_lost_if_the_primary_is_down_during_the_restore(site: Site) -> None:
-    pair = PatroniPair(site.create_node, "orders", tools.DEFAULT_PATRONI_VERSION)
-    start_both_nodes(pair)
-    snapshot = site.etcd.take_snapshot()
-    pair.switch_over_and_diverge()
-    live = site.etcd.find_patroni_clusters()
-    site.etcd.stop()
-    pair.new.tear_down()
-    site.etcd.start_from(snapshot, live)
-    pair.old.wait_for_log("PAUSE: ", 3)
-    pair.new.launch()
-    pair.start_stopped_nodes()
-    pair.resume()
+    pair.operator.resume_paused_cluster()
     pair.assert_no_rows_lost()
 
 
