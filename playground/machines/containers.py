@@ -341,7 +341,7 @@ def build_nsenter_command(pid: int, *command: str) -> list[str]:
         f"--target={init_pid}",
         *namespace_options,
         "--root",
-        "--wd=/",
+        "--wd",  # This is the directory of init. nsenter would resolve an explicit path on the host.
         "--",
         "env",
         "-i",

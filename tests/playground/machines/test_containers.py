@@ -171,6 +171,11 @@ def test_a_command_waits_until_the_machine_has_its_own_root(net: network.Network
         assert booting.run("readlink", "/proc/1/exe") == "/usr/lib/systemd/systemd\n"
 
 
+def test_a_command_starts_in_the_root_directory_of_the_machine(machine: Container) -> None:
+    """In the host's root directory, a command with a relative path would change the host's files."""
+    assert machine.run("stat", "-c", "%d %i", ".") == machine.run("stat", "-c", "%d %i", "/")
+
+
 def test_a_machine_reaches_a_server_on_the_host(machine: Container, net: network.Network) -> None:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
