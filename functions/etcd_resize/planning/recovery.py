@@ -50,6 +50,10 @@ class SurvivingMembers:
         """Return whether EC2 reports the member's instance as terminated, so that its data no longer exists."""
         return self.ec2_states.get(managed.instance) in TERMINATED_INSTANCE_STATES
 
+    def get_agent_version(self, managed: ManagedMember) -> tuple[int, ...]:
+        """Return a value that is greater for a newer agent. Several releases share one version of the protocol."""
+        return (self.get_instance_status(managed).protocol, *_parse_launch_release(managed))
+
     @property
     def responding_members(self) -> list[ManagedMember]:
         """Return the members whose instances respond and report the state ``READY``."""
@@ -116,17 +120,18 @@ def find_running_members(view: ClusterView | None, survivors: SurvivingMembers) 
     ]
 
 
+def _parse_launch_release(managed: ManagedMember) -> tuple[int, ...]:
+    """Return the release of etcd-resize that has launched the member's instance, or ``(0,)`` if it is unknown."""
+    return tuple(map(int, (managed.launch_settings["Release"] or "0").split(".")))
+
+
 def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
     """Return an error if any member's instance does not support the command to stop etcd, or else None.
 
     The command is missing on instances that a release of etcd-resize before 0.5.0 has launched. ``has_quorum``
     selects the error's remedy.
     """
-    old_members = [
-        managed
-        for managed in members
-        if tuple(map(int, (managed.launch_settings["Release"] or "0").split("."))) < FIRST_RELEASE_WITH_STOP
-    ]
+    old_members = [managed for managed in members if _parse_launch_release(managed) < FIRST_RELEASE_WITH_STOP]
     if not old_members:
         return None
     remedy = (

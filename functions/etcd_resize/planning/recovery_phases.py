@@ -244,12 +244,15 @@ def _decide_step_after_stop(
 
 
 def find_bootstrap_candidates(survivors: SurvivingMembers, progress: RecoveryProgress) -> list[DesiredMember]:
-    """Return the stopped members that have not failed to start the new cluster, with the newest data first."""
-    return [
-        member
-        for member in sort_stopped_members_by_revision(survivors)
-        if member not in progress.failed_members
-    ]
+    """Return the stopped members that have not failed to start the new cluster, with the newest agent first.
+
+    All of them would restore the same file, but an old agent lets the old cluster's login tokens hang. Among equal
+    agents, the member with the newest data comes first.
+    """
+    agent_versions = {managed.desired: survivors.get_agent_version(managed) for managed in survivors.members}
+    stopped = sort_stopped_members_by_revision(survivors)
+    candidates = [member for member in stopped if member not in progress.failed_members]
+    return sorted(candidates, key=agent_versions.__getitem__, reverse=True)
 
 
 def is_current_cluster_working(state: State, observation: Observation) -> bool:

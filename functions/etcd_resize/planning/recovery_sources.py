@@ -22,14 +22,21 @@ from etcd_resize.planning.recovery import SurvivingMembers
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""
 _DAMAGE_PATTERN = re.compile(
-    r"panic:|invalid database|checksum error|corrupt|file size too small", re.IGNORECASE
+    # These errors are about the database.
+    r"invalid database|checksum error|file size too small|freepages: |invalid freelist page|invalid page type"
+    r"|page expected to be|page \d+ already freed|unexpected type/flags|snapshot file doesn't exist"
+    # These errors are about the write-ahead log. etcd has no ID if the beginning of the log is unreadable.
+    r"|crc mismatch|wal: (max entry size|file not found|snapshot not found)|cannot use none as id"
+    # The word must stand alone, because it is also part of the names of options.
+    r"|(?<![\w/-])corrupt(ed)?(?![\w/-])",
+    re.IGNORECASE,
 )
-"""Matches what etcd and etcdutl print for a damaged database."""
+"""Matches what etcd and etcdutl print for damaged data. Any other error, even a panic, says nothing about the data."""
 _MEMORY_FAULT_PATTERN = re.compile(r"unexpected fault address|fatal error: fault|SIGBUS")
 """Matches what Go prints if a page of a memory-mapped file cannot be read. The file may be damaged, but an I/O error
 of the volume looks the same."""
-_STACK_TRACE_PATTERN = re.compile(r"goroutine \d+|\.go:\d+|bbolt")
-"""Matches a line of a stack trace, which is all that older agents send. It does not show the cause of the crash."""
+_STACK_TRACE_PATTERN = re.compile(r"panic:|goroutine \d+|\.go:\d+|bbolt")
+"""Matches a panic or a line of its stack trace, which is all that older agents send. Neither shows the cause."""
 _HOST_PROBLEM_PATTERN = re.compile(
     r"no space left|quota exceeded|read-only file system|input/output error|permission denied|out of memory"
     r"|cannot allocate memory|address already in use|disk is full",
@@ -39,7 +46,7 @@ _HOST_PROBLEM_PATTERN = re.compile(
 
 
 def indicates_damaged_data(output: str) -> bool:
-    """Return whether the last output of etcd or etcdutl shows that the database itself is damaged."""
+    """Return whether the last output of etcd or etcdutl shows a damaged database or write-ahead log."""
     has_other_explanation = _MEMORY_FAULT_PATTERN.search(output) or indicates_host_problem(output)
     return bool(_DAMAGE_PATTERN.search(output)) and not has_other_explanation
 

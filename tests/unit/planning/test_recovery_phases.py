@@ -178,7 +178,25 @@ def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_wr
         ("cannot restore data: Error: file size too small 100", True),
         ("cannot restore data: the disk is full or read-only", False),
         ("", False),
+        ("panic: assertion failed: Page expected to be: 6, but self identifies as 0", True),
+        ("walpb: crc mismatch", True),
+        ("panic: cannot use none as id", True),
+        ("tocommit(9) is out of range [lastIndex(3)]. Was the raft log corrupted, truncated, or lost?", True),
+        ("panic: open /var/lib/etcd/default/member/snap/db: operation not permitted", False),
+        ("panic: runtime error: invalid memory address or nil pointer dereference", False),
+        ("flag provided but not defined: -experimental-initial-corrupt-check", False),
+        ("starting initial corruption check", False),
     ],
 )
 def test_only_evidence_makes_data_damaged(output: str, *, is_damaged: bool) -> None:
     assert indicates_damaged_data(output) == is_damaged
+
+
+def test_restore_starts_on_the_newest_agent_and_falls_back_to_an_older_one() -> None:
+    old, new = replace(AT_REST, protocol=1), replace(AT_REST, protocol=2, revision=90)
+    observation = observe(old, replace(old, revision=101), new)
+    state, progress = build_states_of_a_restore()[STOPPED], RecoveryProgress(has_begun=True, data=DATA)
+    for managed in reversed(MEMBERS):
+        step = phases.decide_next_step(state, observation, REPAIR, progress)
+        assert step == phases.ChooseBootstrapMember(managed.desired)
+        progress = replace(progress, failed_members=(*progress.failed_members, managed.desired))
