@@ -22,6 +22,7 @@ ProblemKind = Literal[
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
     "missing", "invalid", "refused", "client", "revocation",
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
+    "permissions",
     "flapping", "downgrade", "starting", "stopped", "unknown",
     "zone", "capacity", "unfenced",
 ]  # fmt: skip

@@ -45,8 +45,11 @@ def render_single_member_user_data(spec: MemberSpec, base: bytes = b"") -> bytes
         "ETCD_INITIAL_CLUSTER_STATE=new\n"
     )
     # In a real cluster, the function sends this file.
-    write_join_file = f"\nput {JOIN_FILE} 644 <<'end'\n{join_variables}end\nsync "
-    return render("cloud-init", spec, base).replace(b"\nsync ", write_join_file.encode(), 1)
+    write_join_file = f"\nput {JOIN_FILE} 644 <<'end'\n{join_variables}end".encode()
+    # The programs that the script writes have no comments, so this finds the script's own sync.
+    start, sync, end = render("cloud-init", spec, base).rpartition(b"\nsync #")
+    assert sync
+    return start + write_join_file + sync + end
 
 
 def is_member_healthy(address: str) -> bool:

@@ -59,6 +59,13 @@ _RUN_BEFORE_CLOUD_FINAL = (
 )
 """The user's packages and scripts come last, in cloud-final.service, so systemd starts the stack's units before
 that service. It does so at every boot, so a power cut at any time is harmless."""
+_READ_INSTANCE_ID = f"""\
+instance=${{INSTANCE_ID:-$(cat /var/lib/cloud/data/instance-id)}}
+case $instance in
+'' | iid-datasource-none) instance=$(sed -n 's/^INSTANCE=//p' {INSTANCE_CONFIG_DIR}/settings) ;;
+esac"""
+"""cloud-init has deprecated the variable, and uses a placeholder if the metadata service does not respond. An
+unknown ID counts as unchanged, because a changed ID makes the script discard the member."""
 _FETCH_CONTENT_TYPE = "text/x-etcd-resize"
 
 
@@ -77,8 +84,9 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         base_user_data.validate_cloud_init_document(base)
     script = join_lines(
         "#cloud-boothook\n#!/bin/sh",
+        _READ_INSTANCE_ID,
         instance_files.render_first_boot_script(
-            _build_first_boot_files(spec, base), ETCD_UNIT, "INSTANCE=$INSTANCE_ID"
+            _build_first_boot_files(spec, base), ETCD_UNIT, "INSTANCE=$instance"
         ),
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
     ).encode()

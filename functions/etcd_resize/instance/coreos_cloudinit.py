@@ -38,6 +38,10 @@ FETCHED_SCRIPT_PATH, USER_DOCUMENT_PATH = (
 LISTEN_CLIENT_URLS = "{scheme}://0.0.0.0:2379,{scheme}://0.0.0.0:4001"
 """fleet, locksmith and containers reach etcd through the loopback interface and the bridge. Old clients use port
 4001."""
+FALLBACK_UNIT = "etcd-boot-fallback"
+"""The timer and the service that start the member if the metadata service does not deliver the UserData."""
+FALLBACK_DELAY_SECONDS = 60
+_CLEANUP_UNIT_PATH = "/run/systemd/system/etcd-resize-restored.service"
 _DROP_IN = instance_files.render_etcd_start_and_restart_drop_in(
     # The old systemd of these images expects this limit in the service section.
     "StartLimitInterval=0",
@@ -73,12 +77,11 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             _build_first_boot_files(spec), ETCD_UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"
         ),
         render_write_file_command(RESTORE_DROP_IN_PATH, _RESTORE_DROP_IN),
-        render_write_file_command(
-            "/run/systemd/system/etcd-resize-restored.service", _render_drop_in_cleanup_unit(spec)
-        ),
+        render_write_file_command(_CLEANUP_UNIT_PATH, _render_drop_in_cleanup_unit(spec)),
         # The document is in base64, because coreos-cloudinit would also replace $private_ipv4 in this script.
         f"(umask 077 && base64 -d | put {USER_DOCUMENT_PATH} 600) <<'end-of-document'",
         f"{base64.encodebytes(base).decode()}end-of-document",
+        f"systemctl enable --no-reload {FALLBACK_UNIT}.timer",
         f"exec bash {INSTANCE_CONFIG_DIR}/coreos.sh",
     ).encode()
 
@@ -120,10 +123,33 @@ def _build_first_boot_files(spec: MemberSpec) -> dict[str, str]:
         f"{INSTANCE_CONFIG_DIR}/coreos.sh": read_program("coreos.sh"),
         instance_files.PROFILE_PATH: instance_files.render_etcdctl_shell_profile(spec),
         **instance_files.build_agent_files(spec, ETCD_UNIT, environment, refused=refused_options),
+        **_render_fallback_units(spec),
         **{
             f"{SYSTEMD_UNIT_DIR}/{name}": text
             for name, text in instance_files.render_agent_and_etcd_install_units(spec, ["true"]).items()
         },
+    }
+
+
+def _render_fallback_units(spec: MemberSpec) -> dict[str, str]:
+    """Render the units that run ``coreos.sh`` after a boot without the UserData, by path.
+
+    Enabling etcd's own unit would start it before the user's document has been applied.
+    """
+    return {
+        f"{SYSTEMD_UNIT_DIR}/{FALLBACK_UNIT}.timer": join_lines(
+            *("[Timer]", f"OnActiveSec={FALLBACK_DELAY_SECONDS}", "AccuracySec=1"),
+            *("[Install]", "WantedBy=timers.target"),
+        ),
+        f"{SYSTEMD_UNIT_DIR}/{FALLBACK_UNIT}.service": join_lines(
+            *("[Unit]", "Wants=network-online.target", "After=network-online.target"),
+            # The UserData writes this file at every boot.
+            f"ConditionPathExists=!{_CLEANUP_UNIT_PATH}",
+            "[Service]",
+            # An instance that was launched from an image of this one has another address, and is not the member.
+            f'ExecStartPre=/bin/sh -c "ip -o address | grep -qwF {spec.identity.address}"',
+            f"ExecStart=/bin/bash {INSTANCE_CONFIG_DIR}/coreos.sh",
+        ),
     }
 
 

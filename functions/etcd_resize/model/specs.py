@@ -166,6 +166,8 @@ class InstanceStatus:
     """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
     port_conflict: str | None = None
     """Which other program listens on a port that etcd needs. It is empty if none does."""
+    has_wrong_permissions: bool | None = None
+    """Whether etcd was denied access to files whose owner or mode the instance corrects at its next boot."""
 
     @property
     def is_known(self) -> bool:

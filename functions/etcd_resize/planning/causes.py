@@ -120,6 +120,9 @@ def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
         return Problem("stopped", "a repair or a restore has stopped etcd")
     if cause := _find_disk_problem(member) or _find_exhausted_resource(member):
         return replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if error else cause
+    if status.has_wrong_permissions:
+        text = f"its files have the wrong owner or mode, and etcd has exited with {error}"
+        return Problem("permissions", text, "a restart of the instance corrects them, and keeps the data")
     if error:
         remedy = f"etcd-resize logs {member.name} shows more. If an option in BaseUserData is the reason, correct it"
         return Problem("crash", f"etcd has exited with {error}", remedy)

@@ -16,6 +16,7 @@ from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import build_join_command
 from etcd_resize.model.specs import READY, InstanceStatus
+from etcd_resize.planning.recovery_sources import indicates_damaged_data
 from playground.host.waiting import wait_until
 from tests.support.addresses import find_free_port
 from tests.support.fake_instance import (
@@ -79,12 +80,34 @@ def test_agent_names_why_etcd_does_not_start_and_uploads_its_log(
             member.machine.terminate()
 
 
+@pytest.mark.ci
+def test_stop_does_not_wait_for_an_etcd_that_keeps_exiting(
+    etcd: Path, addresses: list[str], tmp_path: Path
+) -> None:
+    """Each failed start changes the database file, which must not look like progress."""
+    member = RecoveryMember(etcd, tmp_path, "etcd-1", addresses[1])
+    try:
+        member.send_command(build_join_command(member.single_member_cluster, "new"))
+        member.wait_until_healthy()
+        member.put("first", "intact")
+        revision = member.put("second")
+        member.machine.run("systemctl", "stop", "etcd")
+        with next(member.data.glob("member/wal/*.wal")).open("r+b") as log:
+            log.seek(log.read(65536).index(b"intact"))
+            log.write(b"broken")
+        assert indicates_damaged_data(restart_and_wait_for_error(member, "crc").fatal_error or "")
+        assert member.stop_etcd() == revision
+    finally:
+        member.machine.terminate()
+
+
 @pytest.fixture
 def small_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[FakeInstance, Issuer]]:
     """Yield a member with TLS and its CA. The agent's directory and etcd's data are on one small file system."""
     if os.geteuid():
         pytest.skip("only root can mount a file system")
     instance, issuer, port = FakeInstance(tmp_path), Issuer("etcd", tmp_path / "authority"), find_free_port()
+    instance.stub_command("sync", '[ $# = 0 ] || command -p sync "$@"')
     settings = (instance.folder / "settings").read_text()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", instance.folder], check=True)
     try:

@@ -331,7 +331,7 @@ def test_etcd_is_installed_before_user_scripts_and_starts_after_them(
 # --- Installing an etcd release ---
 
 
-def build_release_archive(folder: Path) -> bytes:
+def build_release_archive(folder: Path, programs: tuple[str, ...] = ("etcd", "etcdctl")) -> bytes:
     """Build an archive like etcd's releases, with all files in a folder named etcd-vX-linux-ARCH."""
     name = "etcd-v3.5.1-linux-amd64"
     etcd = require_etcd()
@@ -339,7 +339,7 @@ def build_release_archive(folder: Path) -> bytes:
     path = folder / f"{name}.tar.gz"
     with tarfile.open(path, "w:gz", compresslevel=1) as archive:
         archive.add(folder / "README.md", f"{name}/README.md")
-        for binary in ("etcd", "etcdctl"):
+        for binary in programs:
             archive.add(etcd.parent / binary, f"{name}/{binary}")
     return path.read_bytes()
 

@@ -315,3 +315,37 @@ def test_malformed_command_is_refused(instance: FakeInstance, wrong: str) -> Non
     with pytest.raises(Retryable, match=r"refused: the command (is unknown|does not say which cluster)"):
         agent.AgentClient().send_command(IDENTITY, wrong)
     assert not instance.calls.exists()
+
+
+def test_crashed_check_does_not_count_as_passed(instance: FakeInstance) -> None:
+    instance.mark_installed()
+    (instance.folder / "check.sh").write_text("exit 2\n")
+    with pytest.raises(Retryable, match="has failed with status 2"):
+        agent.AgentClient().send_command(IDENTITY, JOIN_COMMAND.format("existing"))
+
+
+def test_installation_fails_if_the_key_cannot_be_created(instance: FakeInstance) -> None:
+    instance.add_settings(TLS="yes")
+    (instance.folder / "member-key.pem").touch()
+    instance.stub_command("openssl", "echo unknown curve >&2; exit 1")
+    with pytest.raises(subprocess.CalledProcessError):
+        instance.run("sh", "./prepare.sh", "true")
+    assert (fetch_status().state, fetch_status().last_message) == (FAILED, "unknown curve")
+
+
+@pytest.mark.parametrize(
+    ("tool", "script"), [("systemctl", '[ "$1" != stop ]'), ("sync", "[ ! -e join.stopped ]")]
+)
+def test_failed_stop_is_not_reported_and_can_be_repeated(
+    instance: FakeInstance, tool: str, script: str
+) -> None:
+    """A recovery would start a second cluster beside an etcd that still runs, or that a power cut can start."""
+    instance.mark_installed()
+    (instance.folder / "join").write_text(JOIN_COMMAND.format("existing"))
+    instance.stub_command(tool, script)
+    agent.AgentClient().send_command(IDENTITY, agent.build_stop_command())
+    wait_until(lambda: instance.finished_connections, "the command has ended")
+    assert not fetch_status().stopped
+    instance.stub_command(tool, "")
+    agent.AgentClient().send_command(IDENTITY, agent.build_stop_command())
+    wait_until(lambda: fetch_status().stopped, "etcd is stopped")

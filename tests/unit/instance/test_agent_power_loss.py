@@ -65,7 +65,7 @@ class FakeInstance:
         return "" if self.run("./data.sh", "check") or not join.exists() else join.read_text()
 
 
-@pytest.mark.parametrize("step", range(1, 12))
+@pytest.mark.parametrize("step", range(1, 14))
 def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_path: Path) -> None:
     """The cluster's first member was removed and rejoins. Its previous command says that the cluster is new."""
     instance = FakeInstance(tmp_path, step, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "new"))
@@ -74,7 +74,7 @@ def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_pa
     assert "=new" not in instance.read_effective_command() or (tmp_path / "data/member/wal").exists()
 
 
-@pytest.mark.parametrize("step", range(1, 23))
+@pytest.mark.parametrize("step", range(1, 25))
 def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
     instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")
     order = build_join_command(INITIAL_CLUSTER, "new", restore=f"{OWN_DATA_SOURCE} 1000", token="etcd-1")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import shutil
 import subprocess
 import time
 from dataclasses import dataclass, replace
@@ -319,3 +320,12 @@ def test_agent_of_an_earlier_release_gets_unsigned_commands(member: Member, rele
         Retryable, match="the revocation list is too large for its old agent: replace this member"
     ):
         member.send(member.certificate + "-" * 2**16)
+
+
+def test_revocation_is_not_dropped_silently_if_openssl_fails(member: Member) -> None:
+    member.send(member.certificate + member.build_crl(a1=NOW + YEAR_SECONDS))
+    member.instance.stub_command(
+        "openssl", f'case $* in */request.*-crlnumber) exit 1 ;; esac; exec {shutil.which("openssl")} "$@"'
+    )
+    with pytest.raises(Retryable, match="the number of the revocation list cannot be read"):
+        member.send(member.certificate + member.build_crl(a2=NOW + 2 * YEAR_SECONDS))

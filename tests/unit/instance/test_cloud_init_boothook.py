@@ -37,10 +37,14 @@ class FakeInstance:
     def __init__(self, top: Path) -> None:
         self.root = top
         (top / "bin").mkdir()
-        for name, text in {"systemctl": SYSTEMCTL_STUB, "systemd-run": "", "df": ""}.items():
-            (top / "bin" / name).write_text(f"#!/bin/sh\n{text.replace('TOP', str(top))}")
-            (top / "bin" / name).chmod(0o755)
+        for name, text in {"systemctl": SYSTEMCTL_STUB, "systemd-run": "", "sync": ""}.items():
+            self.stub_command(name, text)
         self.boot()
+
+    def stub_command(self, name: str, script: str) -> None:
+        path = self.root / "bin" / name
+        path.write_text(f"#!/bin/sh\n{script.replace('TOP', str(self.root))}")
+        path.chmod(0o755)
 
     def boot(self, spec: MemberSpec = SPEC, instance: str = "i-1") -> None:
         text = render(spec, b"").decode()
@@ -92,6 +96,42 @@ def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(insta
     with pytest.raises(subprocess.CalledProcessError) as refused:
         instance.run(*check)
     assert "is a copy of i-1" in refused.value.stdout
+
+
+@pytest.mark.parametrize(
+    ("variable", "recorded"), [("iid-datasource-none", "iid-datasource-none"), ("", "i-1"), ("", "")]
+)
+def test_member_is_not_taken_for_a_copy_without_evidence(
+    instance: FakeInstance, variable: str, recorded: str
+) -> None:
+    """The metadata service may be down, cloud-init may lack its deprecated variable, and the disk may be full."""
+    instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/join").write_text("ETCD_INITIAL_CLUSTER_STATE=new\n")
+    instance.prepare_path("/var/lib/cloud/data/instance-id").write_text(f"{recorded}\n")
+    instance.boot(instance=variable)
+    instance.run(str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/data.sh")), "check")
+    instance.prepare_path("/var/lib/cloud/data/instance-id").write_text("i-2\n")
+    instance.boot(instance="")
+    assert not instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/join").exists()
+
+
+@pytest.mark.parametrize(
+    ("tool", "script", "problem"),
+    [
+        ("df", '[ "$1" != -Pm ] && echo header && echo /dev/root 9000 0 2048 1% /', "only 2 MB are free"),
+        ("df", "exit 1", "does not show the free space"),
+        (
+            "systemctl",
+            f"case $* in *DropInPaths*) exit 1 ;; esac\n{SYSTEMCTL_STUB}",
+            "does not list the files",
+        ),
+    ],
+    ids=["df of uutils", "df fails", "systemctl fails"],
+)
+def test_check_does_not_pass_because_a_tool_fails(
+    instance: FakeInstance, tool: str, script: str, problem: str
+) -> None:
+    instance.stub_command(tool, script)
+    assert problem in instance.run_check_script()
 
 
 def start_etcd(instance: FakeInstance, *flags: str, **variables: str) -> tuple[dict[str, str], list[str]]:

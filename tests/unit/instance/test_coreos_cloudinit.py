@@ -236,3 +236,11 @@ def test_reboot_keeps_rotated_authority_and_cloned_instance_does_not_start_dupli
     assert instance.read("etc/etcd-resize/ca.pem") == "second\n"
     instance.boot(spec=replace(spec, identity=Identity("etcd", "instance5", "172.31.22.10")))
     assert not (instance.root / "etc/etcd-resize/join").exists()
+
+
+def test_document_is_applied_again_without_the_metadata_service(instance: FakeInstance) -> None:
+    instance.boot()
+    instance.write("address", "")
+    instance.write("addresses", "")
+    instance.boot()
+    assert instance.read("addresses") == f"{ORIGINAL_MEMBER.identity.address} \n"

@@ -28,9 +28,10 @@ read_settings() {
 
 # Print the files of etcd's unit that do not come from the stack.
 list_user_unit_files() {
-    local file
-    for file in $(get_unit_property FragmentPath) $(get_unit_property DropInPaths) \
-        $(get_unit_property EnvironmentFiles | sed 's/ (.*//'); do
+    local files file
+    files=$(get_unit_property FragmentPath && get_unit_property DropInPaths && get_unit_property EnvironmentFiles) ||
+        return
+    for file in $(printf '%s\n' "$files" | sed 's/ (.*//'); do
         case $file in
             */9[789]-etcd-resize.conf | "$PWD"/*) ;;
             *) [ ! -e "$file" ] || echo "$file" ;;
@@ -68,8 +69,8 @@ check_start_command() {
     if [ "${program##*/}" != etcd ]; then
         report "$UNIT runs $program: remove that ExecStart"
     elif ! grep -qsF ":$program" "$WRAPPER_DROP_IN"; then
-        printf '[Service]\nBindReadOnlyPaths=%s:%s\n' "$PWD/run.sh" "$program" >"$WRAPPER_DROP_IN" &&
-            systemctl daemon-reload
+        { printf '[Service]\nBindReadOnlyPaths=%s:%s\n' "$PWD/run.sh" "$program" >"$WRAPPER_DROP_IN" &&
+            systemctl daemon-reload; } || report "cannot install $WRAPPER_DROP_IN"
     fi
 }
 
@@ -80,7 +81,7 @@ check_refused_options() {
             option=$(read_settings "$file" | grep -oiE -e "(^|etcd_|--?)$pattern\>" | head -n 1)
             [ -z "$option" ] || report "$file sets $option, $reason"
         done
-    done <"$REFUSED_OPTIONS_FILE"
+    done <"$REFUSED_OPTIONS_FILE" || report "cannot read $PWD/$REFUSED_OPTIONS_FILE"
 }
 
 # Check for options in unread files, except those that the stack replaces or refuses anyway.
@@ -129,19 +130,21 @@ check_enabled_etcd_units() {
     done
 }
 
-get_free_megabytes() {
-    df -Pm "$1" 2>/dev/null | awk 'NR == 2 { print $4 }'
+# Print a column of df for a path. The df of uutils 0.8 rejects -Pm. Usage: get_df_column NUMBER PATH
+get_df_column() {
+    df -P "$2" | awk -v column="$1" 'NR == 2 { print $column }'
 }
 
-get_mount_point() {
-    df -Pm "$1" 2>/dev/null | awk 'NR == 2 { print $6 }'
-}
+get_free_kib() { get_df_column 4 "$1"; }
+get_mount_point() { get_df_column 6 "$1"; }
 
 check_free_space() {
-    local free
-    free=$(get_free_megabytes "$(find_existing_data_path)")
-    if [ -n "$free" ] && [ "$free" -lt "$MIN_FREE_MEGABYTES" ]; then
-        report "only $free MB are free for $DATA: use a larger volume"
+    local free_kib
+    free_kib=$(get_free_kib "$(find_existing_data_path)")
+    if ! is_number "$free_kib"; then
+        report "df -P does not show the free space for $DATA: check that volume and the image's df"
+    elif [ $((free_kib / 1024)) -lt "$MIN_FREE_MEGABYTES" ]; then
+        report "only $((free_kib / 1024)) MB are free for $DATA: use a larger volume"
     fi
 }
 
@@ -171,12 +174,23 @@ check_cloud_init_log() {
     [ -z "$warning" ] || report "cloud-init cannot use a part of BaseUserData: $warning"
 }
 
+# Sync the configuration that was checked, because the user's scripts can change it after the installation.
+sync_configuration() {
+    local file
+    set -- .
+    for file in $unit_files "$WRAPPER_DROP_IN" /etc/fstab; do
+        [ ! -f "$file" ] || set -- "$@" "$file" "${file%/*}/"
+    done
+    # A read-only part of the image may not support fsync.
+    sync "$@" || true
+}
+
 umask 022
 # A script may have changed units without a reload, which would count from the next boot on. NeedDaemonReload misses
 # some of these changes.
 systemctl daemon-reload
 check_start_command
-unit_files=$(list_user_unit_files)
+unit_files=$(list_user_unit_files) || report "systemctl does not list the files of $UNIT"
 unread_files=$(list_unread_config_files)
 check_refused_options
 [ -z "$NEW" ] || check_lost_options
@@ -186,3 +200,4 @@ check_free_space
 [ -z "$NEW" ] || check_data_volume
 check_ports
 [ -z "$NEW" ] || check_cloud_init_log
+sync_configuration

@@ -1,5 +1,7 @@
 #!/bin/bash
 # Apply the user's document with coreos-cloudinit, and then start the stack's units. This runs at each boot of CoreOS.
+#
+# The UserData runs this script. If the metadata service has not delivered the UserData, a timer runs it instead.
 cd "${0%/*}" || exit 1
 . ./lib/common.sh
 
@@ -36,6 +38,7 @@ apply_user_document() (
         token=$(curl -fsm "$METADATA_TIMEOUT_SECONDS" -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60' \
             "$METADATA_URL/api/token")
         COREOS_PRIVATE_IPV4=$(fetch_address "$token" local)
+        [ ! -e "$DERIVED_VARIABLES_FILE" ] || COREOS_PRIVATE_IPV4=${COREOS_PRIVATE_IPV4:-$ADDRESS}
         COREOS_PUBLIC_IPV4=$(fetch_address "$token" public)
         export COREOS_PRIVATE_IPV4 COREOS_PUBLIC_IPV4
         if [ -z "$COREOS_PRIVATE_IPV4" ]; then

@@ -10,9 +10,12 @@ cd "${0%/*}" || exit 1
 MISSING_DATA_PAUSE_SECONDS=3
 
 # Fail if this instance was started from an image of the member's instance.
+#
+# Without the metadata service, cloud-init records a placeholder, which says nothing about the instance. A copy
+# then still fails to listen at the member's address.
 check_instance_id() {
     local current
-    current=$(cat /var/lib/cloud/data/instance-id 2>/dev/null)
+    current=$(grep -vx iid-datasource-none /var/lib/cloud/data/instance-id 2>/dev/null)
     if [ -n "$INSTANCE" ] && [ -n "$current" ] && [ "$INSTANCE" != "$current" ]; then
         echo "this instance is a copy of $INSTANCE, and must not start its member"
         return 1
@@ -25,23 +28,30 @@ record_data() {
     restarts=$(get_unit_property NRestarts)
     is_number "$restarts" || restarts=0
     recorded=$(cat "$JOINED_FILE" 2>/dev/null)
-    # A power cut can leave the file empty. A boot and `systemctl restart` reset the counter.
+    # A boot and `systemctl restart` reset the counter.
     if ! is_number "$recorded" || [ "$recorded" -gt "$restarts" ]; then
-        { echo "$restarts" >"$JOINED_FILE.new" && mv "$JOINED_FILE.new" "$JOINED_FILE"; } 2>/dev/null
+        { echo "$restarts" >"$JOINED_FILE.new" && mv "$JOINED_FILE.new" "$JOINED_FILE"; } 2>/dev/null &&
+            # Only the file's existence must be durable, so the status does not wait for the disk after each restart.
+            { [ -n "$recorded" ] || sync "$JOINED_FILE" .; }
     fi
     [ -e "$JOINED_FILE" ]
 }
 
 check_data() {
+    local problem
     check_instance_id || return
     if [ -e "$WAL_DIR" ]; then
         record_data
     elif [ -e "$JOINED_FILE" ]; then
-        echo "there is no data in $DATA, where this member had its data"
+        if problem=$(find_data_read_error); then
+            echo "cannot read the data in $DATA: ${problem##*: }"
+        else
+            echo "there is no data in $DATA, where this member had its data"
+        fi
         sleep "$MISSING_DATA_PAUSE_SECONDS"
         return 1
     else
-        # A power cut can leave the join file empty, and etcd would start a cluster of its own.
+        # With an empty join file, etcd would start a cluster of its own.
         [ -s "$JOIN_FILE" ]
     fi
 }

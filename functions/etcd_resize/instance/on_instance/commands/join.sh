@@ -9,7 +9,7 @@
 
 work_dir=$1
 new_join_file=$work_dir/join
-LOCK_TIMEOUT_SECONDS=1
+ENABLED_UNITS_DIR="/etc/systemd/system/multi-user.target.wants"
 # Go would let etcd's heap grow to twice what is in use. The rest is for the system and the page cache.
 HEAP_LIMIT_PERCENT=70
 
@@ -40,7 +40,7 @@ starts_new_cluster() {
 refuse_if_obstructed() {
     local obstacles
     ! is_member || return 0
-    obstacles=$(find_obstacles)
+    obstacles=$(find_obstacles) || refuse "the instance could not be checked"
     [ -z "$obstacles" ] || refuse "$obstacles"
 }
 
@@ -68,7 +68,9 @@ add_heap_limit_unless_set() {
 
 # A script of the user may have disabled the unit. Without run.sh, the boot script starts it.
 enable_etcd_unit() {
-    [ ! -e run.sh ] || systemctl add-wants --no-reload multi-user.target "$UNIT" >/dev/null 2>&1
+    [ -e run.sh ] && [ ! -L "$ENABLED_UNITS_DIR/$UNIT" ] || return 0
+    # This fails for the unit that podman generates, which is always enabled.
+    { systemctl add-wants --no-reload multi-user.target "$UNIT" && sync "$ENABLED_UNITS_DIR"; } >/dev/null 2>&1
 }
 
 join_with_restored_data() {
@@ -101,6 +103,7 @@ fi
 refuse_if_obstructed
 if starts_new_cluster; then
     if is_same_command "$JOIN_FILE"; then
+        sync . || refuse "the disk is full or read-only"
         start_etcd_unless_running
         accept
         exit

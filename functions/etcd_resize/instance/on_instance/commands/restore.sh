@@ -125,7 +125,8 @@ fail() {
 if [ "$(cat "$REVISION_FILE")" -gt 0 ] && [ ! -e "$DATABASE_FILE" ] && [ ! -e "$PREVIOUS_DATA_DIR" ]; then
     fail "there is no data in $DATA, where this member had its data"
 fi
-rm -f "$JOIN_FILE" && systemctl stop "$UNIT"
+rm -f "$JOIN_FILE"
+stop_etcd || fail "systemd cannot stop $UNIT"
 undo_unfinished_restore || fail "the member's own data cannot be moved back from $PREVIOUS_DATA_DIR"
 printf '%s\n' "is restoring $source_name" >"$RESTORE_MESSAGE_FILE"
 rm -rf "$PREVIOUS_DATA_DIR"
@@ -135,10 +136,9 @@ if ! output=$(replace_data 2>&1); then
     undo_unfinished_restore
     fail "$(summarize_failure "$output")"
 fi
-rm -f "$STOPPED_JOIN_FILE"
 # data.sh cannot write this file before the start, because it may run as etcd's user.
 write_file "$JOINED_FILE" 0
-mv "$RESTORING_JOIN_FILE" "$JOIN_FILE" && sync && rm -f "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
+activate_join_file "$RESTORING_JOIN_FILE" || fail "the disk is full or read-only"
 # The output of a successful restore can contain warnings, so it goes to the journal.
 printf '%s\n' "$output"
 restart_etcd_without_waiting

@@ -5,11 +5,14 @@
 
 # Renaming needs no free space, so this works on a full disk.
 [ ! -e "$STOPPED_JOIN_FILE" ] || [ -w . ] || refuse "the disk is read-only"
-accept_and_continue
-acquire_lock
-undo_unfinished_restore || exit 1
-[ -e "$STOPPED_JOIN_FILE" ] || exit 0
-mv "$STOPPED_JOIN_FILE" "$JOIN_FILE" || exit 1
-sync
-rm -f "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
-restart_etcd_without_waiting
+# The functions do not ask for the result, so the response waits for it unless another command is still running.
+if ! acquire_lock --wait "$LOCK_TIMEOUT_SECONDS"; then
+    accept_and_continue
+    acquire_lock
+fi
+undo_unfinished_restore || refuse "the member's own data cannot be moved back from $PREVIOUS_DATA_DIR"
+if [ -e "$STOPPED_JOIN_FILE" ] && [ ! -e "$JOIN_FILE" ]; then
+    activate_join_file "$STOPPED_JOIN_FILE" || refuse "the disk is read-only"
+    restart_etcd_without_waiting
+fi
+accept

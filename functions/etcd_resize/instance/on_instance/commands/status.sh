@@ -5,6 +5,7 @@
 # be cheap on a healthy member, because the functions ask every minute.
 . ./lib/common.sh
 . ./lib/obstacles.sh
+. ./lib/permissions.sh
 . ./lib/ports.sh
 
 # An etcd that has run this long has overcome the error with which it last exited.
@@ -39,12 +40,6 @@ get_process_uptime_seconds() {
 
 has_run_for() {
     [ "${etcd_uptime:-0}" -ge "$1" ]
-}
-
-# Print why the data directory cannot be read, if so. After an I/O error, the data may well be intact.
-find_data_read_error() {
-    [ ! -e "$WAL_DIR" ] || return 0
-    stat "$WAL_DIR" 2>&1 >/dev/null | grep -v 'No such file or directory'
 }
 
 # Print the first line of the status.
@@ -137,6 +132,7 @@ print_log_evidence() {
     fi
     case $fatal_error in
         *'address already in use'*) print_port_conflict ;;
+        *[Pp]'ermission denied'*) [ -z "$(list_inaccessible_files)" ] || echo wrong-permissions yes ;;
         # etcd exits with this error until its member is added.
         *'member count is unequal') [ ! -e "$WAL_DIR" ] || fatal_error='fatal-error ' ;;
     esac

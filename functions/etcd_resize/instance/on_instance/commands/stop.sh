@@ -2,6 +2,7 @@
 # Stop etcd for a recovery, and record the revision of its data. etcd stays stopped after a reboot, too.
 . ./lib/common.sh
 . ./lib/database.sh
+. ./lib/permissions.sh
 
 # The time that is left for all waits of this script.
 seconds_left=120
@@ -25,6 +26,7 @@ find_last_start_message() {
 replay_write_ahead_log() {
     local previous_start waited=0
     previous_start=$(find_last_start_message)
+    repair_permissions
     restart_etcd_without_waiting
     while [ "$(find_last_start_message)" = "$previous_start" ] && [ $((seconds_left -= 1)) -gt 0 ]; do
         sleep 1
@@ -34,9 +36,16 @@ replay_write_ahead_log() {
     done
 }
 
+# Wait until etcd has committed its writes, or keeps exiting. Even a failed start changes the database file.
 wait_until_database_is_quiet() {
+    local initial_restarts restarts
+    initial_restarts=$(get_unit_property NRestarts)
     while [ -n "$(find "$DATABASE_FILE" -mmin "-$QUIET_MINUTES" 2>/dev/null)" ] && [ $((seconds_left -= 1)) -gt 0 ]; do
         sleep 1
+        restarts=$(get_unit_property NRestarts)
+        if is_number "$initial_restarts" && [ $((${restarts:-0} - initial_restarts)) -ge "$MAX_FAILED_STARTS" ]; then
+            return
+        fi
         if [ "$seconds_left" -gt "$MAX_SECONDS_WHILE_SERVING" ] && is_etcd_serving; then
             seconds_left=$MAX_SECONDS_WHILE_SERVING
         fi
@@ -51,8 +60,10 @@ if [ -e "$JOIN_FILE" ] && [ -e "$DATABASE_FILE" ] && ! is_etcd_serving; then
     replay_write_ahead_log
 fi
 wait_until_database_is_quiet
-systemctl stop "$UNIT"
+stop_etcd || exit 1
+# An etcd that was killed may not have synced the revision that is read here.
+[ ! -e "$DATABASE_FILE" ] || sync "$DATABASE_FILE"
+touch "$UNSYNCED_STOP_FILE"
 write_file "$REVISION_FILE" "$(read_database_revision)" || exit 1
-sync
-rm -f "$RESTORE_MESSAGE_FILE"
-[ ! -e "$JOIN_FILE" ] || mv "$JOIN_FILE" "$STOPPED_JOIN_FILE"
+[ ! -e "$JOIN_FILE" ] || mv "$JOIN_FILE" "$STOPPED_JOIN_FILE" || exit 1
+sync . && rm -f "$UNSYNCED_STOP_FILE" "$RESTORE_MESSAGE_FILE"

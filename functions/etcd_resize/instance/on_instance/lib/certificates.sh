@@ -23,13 +23,14 @@ has_member_key() {
 # Print the number of a revocation list in decimal. OpenSSL prints it in hexadecimal, with or without a prefix.
 get_crl_number() {
     local hexadecimal
-    hexadecimal=$(openssl crl -inform DER -in "$1" -noout -crlnumber | sed 's/.*[=x]//; s/<.*//')
-    echo $((0x0$hexadecimal))
+    hexadecimal=$(openssl crl -inform DER -in "$1" -noout -crlnumber) || return
+    hexadecimal=${hexadecimal##*[=x]}
+    echo $((0x0${hexadecimal%%<*}))
 }
 
 # Extract the certificates of a command into its directory, and refuse the command if etcd could not use them.
 stage_certificates() {
-    local dir="$1"
+    local dir="$1" installed_number new_number
     extract_pem_blocks CERTIFICATE "$dir/command" >"$dir/$CERTIFICATE_FILE"
     if ! is_issued_by "$CA_FILE" "$dir/$CERTIFICATE_FILE" || ! has_member_key "$dir/$CERTIFICATE_FILE"; then
         refuse "the certificate is not for this instance"
@@ -40,8 +41,9 @@ stage_certificates() {
         openssl crl -CAfile "$CA_FILE" -outform DER -out "$dir/$CRL_FILE" 2>&1 | grep -qx 'verify OK' ||
         refuse "the command has no revocation list of the cluster's authority"
     # Two functions may send their lists at the same time, and the newer list must win.
-    if [ -s "$CRL_FILE" ] && [ "$(get_crl_number "$dir/$CRL_FILE")" -lt "$(get_crl_number "$CRL_FILE")" ]; then
-        rm "$dir/$CRL_FILE"
+    if [ -s "$CRL_FILE" ] && installed_number=$(get_crl_number "$CRL_FILE"); then
+        new_number=$(get_crl_number "$dir/$CRL_FILE") || refuse "the number of the revocation list cannot be read"
+        [ "$new_number" -ge "$installed_number" ] || rm "$dir/$CRL_FILE"
     fi
 
     if grep -q '^-----BEGIN AUTHORITY-----' "$dir/command"; then
@@ -52,11 +54,13 @@ stage_certificates() {
 }
 
 # Install the files that stage_certificates has extracted. An unchanged file is not written again.
+#
+# The caller must sync the agent's directory afterwards.
 install_certificates() {
     local dir="$1" name
     for name in "$CA_FILE" "$CERTIFICATE_FILE" "$CRL_FILE"; do
         if [ -e "$dir/$name" ] && ! cmp -s "$dir/$name" "$name"; then
-            install_file "$dir/$name" "$name" || refuse "the disk is full or read-only"
+            replace_file "$dir/$name" "$name" || refuse "the disk is full or read-only"
         fi
     done
 }

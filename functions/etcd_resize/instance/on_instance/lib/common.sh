@@ -11,7 +11,7 @@ PROTOCOL_VERSION=2
 NEWLINE='
 '
 
-# These files survive a reboot.
+# These files survive a reboot. A script must sync its changes before it reports them as finished.
 #
 # The result of the installation: "ready VERSION" or "failed: REASON".
 STATE_FILE=state
@@ -38,6 +38,8 @@ CRL_FILE=revoked.crl
 LOCK_FILE=${RUNTIME_DIR:?}/lock
 # The join file of a restore that has been accepted.
 PENDING_JOIN_FILE=$RUNTIME_DIR/join.pending
+# Exists while a power cut could still undo a stop.
+UNSYNCED_STOP_FILE=$RUNTIME_DIR/stop.unsynced
 # The progress or the error of a restore.
 RESTORE_MESSAGE_FILE=$RUNTIME_DIR/restore-message
 # The result of the last database upload.
@@ -49,6 +51,8 @@ DATABASE_FILE=$DATA/member/snap/db
 RESERVE_SIZE=8M
 RESERVE_STEP=256K
 RECENT_LOG_LINES=300
+# How long a command waits for the lock before it responds.
+LOCK_TIMEOUT_SECONDS=1
 
 # Tell the function that its command is accepted.
 accept() {
@@ -78,7 +82,7 @@ is_installed() {
 
 # Return whether a command has stopped etcd.
 is_stopped() {
-    [ ! -e "$JOIN_FILE" ] && [ -s "$REVISION_FILE" ]
+    [ ! -e "$JOIN_FILE" ] && [ -s "$REVISION_FILE" ] && [ ! -e "$UNSYNCED_STOP_FILE" ]
 }
 
 # Return whether the instance has ever received a command that makes it a member.
@@ -99,7 +103,13 @@ acquire_lock() {
 
 # Print a property of etcd's unit. The systemd of CoreOS has no option --value.
 get_unit_property() {
-    systemctl show -p "$1" "$UNIT" | sed "s/^$1=//"
+    local output
+    output=$(systemctl show -p "$1" "$UNIT") && printf '%s\n' "$output" | sed "s/^$1=//"
+}
+
+# Stop etcd, and fail if it may still be running. systemctl also fails for a unit whose file has been deleted.
+stop_etcd() {
+    systemctl stop "$UNIT" || [ "$(get_unit_property ActiveState)" = inactive ]
 }
 
 restart_etcd_without_waiting() {
@@ -137,6 +147,12 @@ find_existing_data_path() {
     echo "$path"
 }
 
+# Print why the data directory cannot be read, if so. After an I/O error, the data may well be intact.
+find_data_read_error() {
+    [ ! -e "$WAL_DIR" ] || return 0
+    stat "$WAL_DIR" 2>&1 >/dev/null | grep -v 'No such file or directory'
+}
+
 # Print the cause of a failure in one line, given the output of the failed program. Signatures of URLs are removed.
 summarize_failure() {
     printf '%s\n' "$1" | sed 's/?[^ ]*//g' | awk -f ./lib/find_error.awk | sed -n 's/^etcd: //p'
@@ -147,19 +163,32 @@ refill_reserve() {
     fallocate -l "$RESERVE_SIZE" "$RESERVE_FILE" 2>/dev/null || true
 }
 
-# Replace a file in the agent's directory atomically. Usage: install_file SOURCE NAME
+# Copy a file into the agent's directory. Usage: copy_using_reserve SOURCE NAME
 #
 # On a full disk, the reserve is given up in steps, because whatever has filled the disk may take the rest.
-# Everybody may read the file. None of these files is secret, and etcd does not run as root.
-install_file() {
-    local temporary="$2.new.$$"
-    until cat "$1" 2>/dev/null >"$temporary"; do
+copy_using_reserve() {
+    until cat "$1" 2>/dev/null >"$2"; do
         if [ ! -s "$RESERVE_FILE" ] || ! truncate -s "-$RESERVE_STEP" "$RESERVE_FILE"; then
-            rm -f "$temporary"
+            rm -f "$2"
             return 1
         fi
     done
-    chmod 644 "$temporary" && mv "$temporary" "$2"
+}
+
+# Replace a file in the agent's directory atomically. Usage: replace_file SOURCE NAME
+#
+# A power cut can bring the old file back until the caller has synced the directory.
+# Everybody may read the file. None of these files is secret, and etcd does not run as root.
+replace_file() {
+    local temporary="$2.new.$$"
+    copy_using_reserve "$1" "$temporary" && chmod 644 "$temporary" && sync "$temporary" && mv "$temporary" "$2"
+}
+
+# Replace a file, and make all changes of the agent's directory durable. Usage: install_file SOURCE NAME
+#
+# With arguments, sync calls fsync on them, and does not wait for the data of other programs.
+install_file() {
+    replace_file "$1" "$2" && sync .
 }
 
 # Replace a file in the agent's directory with one line. Usage: write_file NAME LINE
@@ -172,6 +201,6 @@ write_file() {
 
 # Refuse the command unless its result can be stored.
 require_writable_disk() {
-    write_file "probe.$$" probe || refuse "the disk is full or read-only"
+    copy_using_reserve settings "probe.$$" || refuse "the disk is full or read-only"
     rm -f "probe.$$"
 }

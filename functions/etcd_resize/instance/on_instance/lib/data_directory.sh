@@ -26,5 +26,12 @@ move_data_aside() {
     undo_unfinished_restore || return
     rm -f "$STOPPED_JOIN_FILE" "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
     [ -e "$DATA/member" ] || return 0
-    systemctl stop "$UNIT" && rm -rf "$PREVIOUS_DATA_DIR" && mv "$DATA/member" "$PREVIOUS_DATA_DIR"
+    # The data can be on another volume, so only the syncs keep the changes of both directories in order.
+    sync . && stop_etcd && rm -rf "$PREVIOUS_DATA_DIR" && mv "$DATA/member" "$PREVIOUS_DATA_DIR" &&
+        sync "$DATA" "${PREVIOUS_DATA_DIR%/*}/"
+}
+
+# End a stop durably, so that etcd can start with the given join file.
+activate_join_file() {
+    mv "$1" "$JOIN_FILE" && sync . && rm -f "$STOPPED_JOIN_FILE" "$REVISION_FILE" "$RESTORE_MESSAGE_FILE" && sync .
 }

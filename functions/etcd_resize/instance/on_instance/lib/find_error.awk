@@ -58,10 +58,10 @@ function is_logged_as_fatal(line) {
     return line ~ /^[^ ]+ (fatal|panic) / || line ~ /^[-0-9:. ]* C [|] /
 }
 
-# Return whether a line explains an exit, although its level is not fatal. Two of these messages are from data.sh.
+# Return whether a line explains an exit, although its level is not fatal. Three of these messages are from data.sh.
 function explains_exit(line) {
     return line ~ OPTION_ERROR ||
-        line ~ /^(there is no data in|this instance is a copy of) / ||
+        line ~ /^(there is no data in|cannot read the data in|this instance is a copy of) / ||
         line ~ /"msg":"failed to verify flags"|etcdmain: error verifying flags/ ||
         line ~ /"msg":"server error","error":"the member has been permanently removed/
 }

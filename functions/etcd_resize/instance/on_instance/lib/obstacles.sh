@@ -17,7 +17,8 @@ find_obstacles() {
     if [ -z "$(find "$OBSTACLES_FILE" -mmin "-$OBSTACLES_LIFETIME_MINUTES" 2>/dev/null)" ]; then
         (
             flock "$@" 8 || exit
-            sh ./check.sh 2>/dev/null | tr -cd ' -~' | cut -c "1-$MAX_OBSTACLES_LENGTH" >"$OBSTACLES_FILE.new" &&
+            { sh ./check.sh 2>/dev/null || echo "(check.sh has failed with status $?)"; } |
+                tr -cd ' -~' | cut -c "1-$MAX_OBSTACLES_LENGTH" >"$OBSTACLES_FILE.new" &&
                 mv "$OBSTACLES_FILE.new" "$OBSTACLES_FILE"
         ) 8>"$OBSTACLES_FILE.lock"
     fi
