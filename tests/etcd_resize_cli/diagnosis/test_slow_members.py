@@ -161,7 +161,7 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
     fetch_report = Mock(side_effect=[build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
     monkeypatch.setattr(situations, "fetch_health_report", fetch_report)
     monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
-    for module in ("members", "survey", "service_roles", "resource_inventory"):
+    for module in ("members", "survey", "outdated_role", "monitoring", "resource_inventory"):
         monkeypatch.setattr(situations, module, MagicMock())
     situations.observe_cluster(Mock(), Mock(is_changing=False))
     assert fetch_report.call_count == 3

@@ -84,7 +84,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
     monkeypatch.setattr(procedure, "invoke_function", fake.send_list)
     monkeypatch.setattr(procedure.members, "get_instance_id", lambda _, __, name: name)
-    monkeypatch.setattr(procedure.members, "stop_and_start_instance", fake.restart_instance)
+    monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)
     return fake
 
 

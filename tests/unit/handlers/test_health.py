@@ -25,7 +25,7 @@ from etcd_resize.maintenance.report import (
 )
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
 from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS
-from etcd_resize_cli.cloud import resource_inventory, stacks
+from etcd_resize_cli.cloud import monitoring, resource_inventory, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import costs
@@ -503,8 +503,9 @@ def test_status_command_changes_nothing(
     monkeypatch.setattr(stacks, "require_cluster_stack", lambda *_: None)
     monkeypatch.setattr(stacks, "invoke_function", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
-    for name in ("list_instances", "list_firing_alarms", "list_disabled_schedules"):
-        monkeypatch.setattr(members, name, lambda *_, **__: [])
+    for name in ("list_firing_alarms", "list_disabled_schedules"):
+        monkeypatch.setattr(monitoring, name, lambda *_, **__: [])
+    monkeypatch.setattr(members, "list_instances", lambda *_, **__: [])
     written = dict(world.etcd.written)
     with monkeypatch.context() as forbidden:
         for name in (
