@@ -195,6 +195,14 @@ class Retryable(EtcdResizeError):
     """
 
 
+class LearnerBehind(Retryable):
+    """A learner was not promoted, because it has not caught up. It must apply the Raft entry ``required_index``."""
+
+    def __init__(self, text: str, remedy: str, required_index: int) -> None:
+        super().__init__(text, remedy)
+        self.required_index = required_index
+
+
 class Unreached(Retryable):
     """The proxy function in the VPC could not be invoked. Nothing was changed, and the cluster may be healthy."""
 

@@ -250,7 +250,10 @@ class FakeGateway:
         cluster.members.append(Member(member_id, "", (peer_url,), is_learner=True))
         cluster.history.append(f"add {peer_url}")
 
-    def promote(self, member: Member) -> None:
+    def promote(
+        self, member: Member, _required_index: int = 0, check_preconditions: Callable[[], None] = lambda: None
+    ) -> None:
+        check_preconditions()
         index = self._find_member_index(member, "promote")
         current = self.cluster.members[index]
         if not current.started or current.id in self.cluster.down:

@@ -25,7 +25,7 @@ from etcd3 import etcdrpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
-from etcd_resize.errors import REPAIR_COMMAND, LockedOut, Problem, Refused, Retryable
+from etcd_resize.errors import REPAIR_COMMAND, LearnerBehind, LockedOut, Problem, Refused, Retryable
 from etcd_resize.etcd import key_search
 from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.member_metrics import MemberMetrics, parse_member_metrics
@@ -232,6 +232,25 @@ class Connection:
         )
         return call(request, timeout=timeout, wait_for_ready=may_be_starting)
 
+    def read_status(self, timeout: float = PROBE_TIMEOUT_SECONDS, *, may_be_starting: bool = False) -> Any:
+        """Return the member's status response. The arguments and errors are those of ``call_rpc``."""
+        return self.call_rpc(
+            "Maintenance/Status",
+            wire.Nothing(),
+            wire.StatusResponse,
+            timeout,
+            may_be_starting=may_be_starting,
+        )
+
+    def commit_noop_entry(self, timeout: float = PROBE_TIMEOUT_SECONDS) -> int:
+        """Commit a Raft entry that changes nothing, and return a commit index that includes the entry.
+
+        The entry is a request to list the alarms. Unlike a write, it creates no revision, needs no permission for a
+        key, and works while the database is full. Raises grpc.RpcError on failure.
+        """
+        self.client.maintenancestub.Alarm(etcdrpc.AlarmRequest(), timeout)
+        return int(self.read_status().raftIndex)
+
     def try_linearizable_read(self) -> str:
         """Attempt a linearizable read. Return an empty string if it succeeds, or otherwise the problem."""
         try:
@@ -327,6 +346,8 @@ CHANGE_TIMEOUT_SECONDS = 5.0
 LEARNER_PROBE_TIMEOUT_SECONDS = 0.3
 """How long a learner may take to respond. While a learner is joining, its port is open, but requests get no
 response."""
+CATCH_UP_TIMEOUT_SECONDS, CATCH_UP_POLL_INTERVAL_SECONDS = 1.0, 0.01
+"""How long and how often one attempt at a promotion checks whether the learner has caught up."""
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
 KEYSPACE_SCAN_TIMEOUT_SECONDS = 60.0
 KEY_SEARCH_TIMEOUT_SECONDS = 30.0
@@ -407,8 +428,7 @@ class EtcdClient:
     def _send_raft_noop_to_wake_stalled_members(self) -> None:
         """Make stalled members start to serve clients, by sending a harmless request through Raft.
 
-        The request lists the alarms, and creates a Raft entry that changes nothing. It is sent at most once in
-        ``WAKE_INTERVAL_SECONDS``, and errors are ignored.
+        The request is sent at most once in ``WAKE_INTERVAL_SECONDS``, and errors are ignored.
 
         A member that has received its data as a snapshot believes that it is 5,000 entries behind, and does not
         serve clients until it applies another entry (etcd 3.6.17 and 3.7.4). If no client writes, that would not
@@ -417,9 +437,7 @@ class EtcdClient:
         if self._healthy_voters and time.monotonic() - self._last_wake_time >= WAKE_INTERVAL_SECONDS:
             self._last_wake_time = time.monotonic()
             with suppress(grpc.RpcError):
-                self._get_member_client(self._healthy_voters[0]).maintenancestub.Alarm(
-                    etcdrpc.AlarmRequest(), PROBE_TIMEOUT_SECONDS
-                )
+                self._get_connection(self._get_member_url(self._healthy_voters[0])).commit_noop_entry()
 
     def _probe_endpoints_and_log_in_if_needed(self, urls: Iterable[str]) -> dict[str, Probe | str]:
         """Probe the endpoints in parallel, and return the result for each URL.
@@ -474,9 +492,7 @@ class EtcdClient:
         is_learner = url in self._learner_urls
         timeout = LEARNER_PROBE_TIMEOUT_SECONDS if is_learner else PROBE_TIMEOUT_SECONDS
         try:
-            status = connection.call_rpc(
-                "Maintenance/Status", wire.Nothing(), wire.StatusResponse, timeout, may_be_starting=is_learner
-            )
+            status = connection.read_status(timeout, may_be_starting=is_learner)
         except grpc.RpcError as status_error:
             # Reconnect without gRPC's backoff, even after the learner's etcd has restarted.
             if is_learner:
@@ -615,10 +631,57 @@ class EtcdClient:
         request = wire.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
         self._call_rpc_on_voter(f"add {peer_url}", "Cluster/MemberAdd", request)
 
-    def promote(self, member: Member) -> None:
-        """Promote a learner to a voter. Raise Retryable until the learner has caught up with the leader."""
+    def promote(
+        self, member: Member, required_index: int = 0, check_preconditions: Callable[[], None] = lambda: None
+    ) -> None:
+        """Promote a learner to a voter, after it has applied a Raft entry that was committed for this check.
+
+        etcd itself requires only 90% of the leader's index, which a learner still has long after it was cut off.
+        Comparing the indexes is not enough either, because they stay equal in an idle cluster.
+
+        Raises LearnerBehind if the learner needs more time. Pass the error's ``required_index`` to the next attempt,
+        because under heavy writes, a learner may never reach a target that moves with each attempt.
+        ``check_preconditions`` is called after the wait, and can raise an error to prevent the promotion.
+        """
+        self._wait_for_learner(member, required_index)
+        check_preconditions()
         request = wire.MemberPromoteRequest(ID=member.id)
         self._call_rpc_on_voter(f"promote {member.label}", "Cluster/MemberPromote", request)
+
+    def _wait_for_learner(self, learner: Member, required_index: int) -> None:
+        """Wait until the learner has applied ``required_index``, or a new entry if that is 0.
+
+        The learner's commit index must also advance during the wait. Otherwise, a learner that was cut off after an
+        earlier attempt could pass by applying its backlog.
+        """
+        initial_commit_index = self._read_raft_status(learner).raftIndex
+        new_index = self._call_on_voter(
+            f"promote {learner.label}", lambda voter: voter.commit_noop_entry(CHANGE_TIMEOUT_SECONDS)
+        )
+        required_index = required_index or new_index
+        deadline = time.monotonic() + CATCH_UP_TIMEOUT_SECONDS
+        while True:
+            status = self._read_raft_status(learner)
+            is_receiving = status.raftIndex > initial_commit_index
+            if is_receiving and status.raftAppliedIndex >= required_index:
+                return
+            if time.monotonic() >= deadline:
+                break
+            time.sleep(CATCH_UP_POLL_INTERVAL_SECONDS)
+        reason, remedy = (
+            ("is still catching up with the leader", "use a faster InstanceType, or reduce the write load")
+            if is_receiving
+            else ("has received no new entry from the leader", "check port 2380 between all members")
+        )
+        raise LearnerBehind(f"cannot promote {learner.label}: it {reason}", remedy, required_index)
+
+    def _read_raft_status(self, member: Member) -> Any:
+        """Return the status response of ``member``. Raise Retryable if it is missing, or from another member."""
+        action, url = f"read the status of {member.label}", self._get_member_url(member)
+        status = self._call_and_log_in_if_refused(action, self._get_connection(url).read_status)
+        if status.header.member_id != member.id:
+            raise Retryable(f"cannot {action}: another member answers at {url}")
+        return status
 
     def remove(self, member: Member) -> None:
         """Remove a member from the cluster.
@@ -871,12 +934,15 @@ class EtcdClient:
     def _get_member_url(self, member: Member) -> str:
         """Return a client URL at which the member has responded, or otherwise its first client URL.
 
-        The member's other URLs may lead to a different member.
+        The member's other URLs may lead to a different member. A member can respond before the member list has its
+        client URLs, because it publishes them through Raft. Raises Retryable if no URL is known yet.
         """
-        urls = (*member.client_urls, *self._seed_endpoints)
-        return next(
-            (url for url in urls if self._member_id_by_url.get(url) == member.id), member.client_urls[0]
-        )
+        for url in (*member.client_urls, *self._member_id_by_url):
+            if self._member_id_by_url.get(url) == member.id:
+                return url
+        if not member.client_urls:
+            raise Retryable(f"{member.label} has not published a client URL yet")
+        return member.client_urls[0]
 
     def _get_member_client(self, member: Member) -> etcd3.Etcd3Client:
         return self._get_connection(self._get_member_url(member)).client

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
@@ -145,9 +145,10 @@ def unwrap_response(response: Mapping[str, Any]) -> Any:
     if (text := response.get("refused", response.get("retry"))) is None:
         return response["answer"]
     error_type = Retryable if "retry" in response else LockedOut if response.get("locked_out") else Refused
-    raise error_type.from_problem(
-        from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
-    )
+    problem = from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
+    if "required_index" in response:
+        raise LearnerBehind(problem.text, problem.remedy, response["required_index"])
+    raise error_type.from_problem(problem)
 
 
 def _parse_statuses(
@@ -175,6 +176,8 @@ class Gateway:
         self._proxy, self._endpoints, self._access = proxy, tuple(endpoints), access
         self._reload_user = reload_user
         self._removed_members: Mapping[str, int] = {}
+        self._required_index_by_learner: dict[int, int] = {}
+        """The Raft index that each learner must apply before its promotion, by member ID."""
         self._last_client_urls: tuple[str, ...] = ()
         """The client URLs of the members in the last view."""
 
@@ -273,7 +276,14 @@ class Gateway:
 
     def promote(self, member: Member) -> None:
         """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
-        self._call_mutating_operation("promote", member=member)
+        # The proxy function of release 0.7 rejects this argument, but never returns an index either.
+        index = self._required_index_by_learner.get(member.id)
+        arguments: dict[str, Any] = {"required_index": index} if index else {}
+        try:
+            self._call_mutating_operation("promote", member=member, **arguments)
+        except LearnerBehind as error:
+            self._required_index_by_learner[member.id] = error.required_index
+            raise
 
     def remove(self, member: Member, drain: Identity | None = None) -> None:
         """Remove a member from the cluster.

@@ -21,7 +21,7 @@ from operator import attrgetter
 from typing import Any
 
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LockedOut, Refused, Retryable
+from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
 from etcd_resize.etcd import key_values
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
@@ -210,11 +210,9 @@ class EtcdProxy:
         except (Refused, Retryable) as error:
             response = _serialize_error(error)
         except Exception as bug:  # noqa: BLE001 - its message may contain a secret
-            location = " < ".join(
-                f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(bug.__traceback__)
-            )
-            logger.error("a bug: %s in %s", type(bug).__name__, location)  # noqa: TRY400
-            text = f"a defect of the function inside the VPC, {type(bug).__name__}"
+            frames = [f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(bug.__traceback__)]
+            logger.error("a bug: %s in %s", type(bug).__name__, " < ".join(frames))  # noqa: TRY400
+            text = f"a defect of the function inside the VPC, {type(bug).__name__} in {frames[-1]}"
             response = _serialize_error(Refused(text, f"{REPORT_BUG_REMEDY} inside"))
         if self._etcd:
             response["left"] = self._etcd.exclude_removed_members_from_probes({})
@@ -300,6 +298,12 @@ class EtcdProxy:
         self._last_view_at = self.clock.time()
         return view
 
+    def _get_recent_view(self, etcd: EtcdClient) -> ClusterView:
+        """Return the cached view of the cluster if it is recent enough for a change, or otherwise read a new one."""
+        if self._last_view and self.clock.time() - self._last_view_at < MAX_VIEW_AGE_SECONDS:
+            return self._last_view
+        return self._read_and_cache_cluster_view(etcd)
+
     def _execute_etcd_operation(self, etcd: EtcdClient, event: Event) -> Any:
         """Execute the etcd operation that the event names, and return its result.
 
@@ -319,20 +323,19 @@ class EtcdProxy:
         }
         if action in queries:
             return queries[action]()
-        view = self._last_view
-        if (
-            view is None
-            or action in {"remove", "drain"}
-            or self.clock.time() - self._last_view_at >= MAX_VIEW_AGE_SECONDS
-        ):
-            view = self._read_and_cache_cluster_view(etcd)
+        if action == "promote":
+            return self._promote_learner(etcd, event)
+        read_view = (
+            self._read_and_cache_cluster_view if action in {"remove", "drain"} else self._get_recent_view
+        )
+        view = read_view(etcd)
         self._last_view_at = 0.0
         self._check_deadline(event)
         parsed: dict[str, Any] = {
             name: from_dict(Member, argument) if name in _MEMBER_ARGUMENTS else argument
             for name, argument in arguments.items()
         }
-        if action in {"promote", "remove"}:
+        if action == "remove":
             _check_change_would_keep_quorum(view, action, parsed["member"])
         if (drain := parsed.pop("drain", None)) and can_drain_member(view, parsed["member"]):
             change = self._drain_member if action == "drain" else self._drain_and_remove_member
@@ -345,6 +348,22 @@ class EtcdProxy:
             return stream_snapshot_to_bucket(etcd, self.upload_snapshot, **parsed)
         operation = _KEY_OPERATIONS.get(action)
         return operation(etcd, **parsed) if operation else _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
+
+    def _promote_learner(self, etcd: EtcdClient, event: Event) -> None:
+        """Promote a learner. The deadline and the quorum are checked both before and after the wait for it."""
+        learner = from_dict(Member, event["told"]["member"])
+        required_index = event["told"].get("required_index", 0)
+
+        def check_preconditions() -> None:
+            view = self._get_recent_view(etcd)
+            self._check_deadline(event)
+            _check_change_would_keep_quorum(view, "promote", learner)
+
+        try:
+            check_preconditions()
+            etcd.promote(learner, required_index, check_preconditions)
+        finally:
+            self._last_view_at = 0.0
 
     def _drain_member(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
         """Tell the member's instance to shut etcd down gracefully, and wait until etcd stops responding.
@@ -430,7 +449,10 @@ def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
     which does not know the key ``problem``.
     """
     outcome = "refused" if isinstance(error, Refused) else "retry"
-    return {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
+    response = {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
+    if isinstance(error, LearnerBehind):
+        response["required_index"] = error.required_index
+    return response
 
 
 def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Member) -> None:
@@ -457,7 +479,7 @@ def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Memb
 _MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
 """The names of the request arguments that hold a serialized member."""
 _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
-    "authorize", "auth", "first_keys", "asks_for_users", "add_learner", "promote",
+    "authorize", "auth", "first_keys", "asks_for_users", "add_learner",
     "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
 )}  # fmt: skip
 """The methods of ``EtcdClient`` that other functions may call."""

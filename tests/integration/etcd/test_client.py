@@ -158,7 +158,7 @@ def test_unstarted_learner_does_not_affect_the_quorum_of_a_single_member(world: 
     assert view.has_quorum
     (learner,) = view.learners
     assert (learner.name, learner.started, learner.health.serving) == ("", False, False)
-    with pytest.raises(Retryable, match="in sync"):
+    with pytest.raises(Retryable, match=r"in sync|has not published a client URL"):
         gateway.promote(learner)
     gateway.remove(learner)
     assert gateway.observe_cluster().learners == ()

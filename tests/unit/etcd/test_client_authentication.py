@@ -38,6 +38,9 @@ class FakeAuthCluster:
     """The error for a call without a token. etcd returns a different error if TLS is on."""
     member_add_error: str = ""
     """The error for MemberAdd if the user is not allowed to add members."""
+    raft_index: int = 1
+    unpublished_ids: set[int] = field(default_factory=set)
+    """The IDs of the members whose client URLs are not in the member list yet."""
     members: list[FakeMemberServer] = field(default_factory=list)
 
     def list_logins(self) -> list[int]:
@@ -93,12 +96,14 @@ class FakeMemberServer:
                     ID=member.id,
                     name=f"m{member.id}",
                     peerURLs=[f"http://127.0.0.{member.id}:2380"],
-                    clientURLs=[member.url],
+                    clientURLs=[] if member.id in self.cluster.unpublished_ids else [member.url],
                     isLearner=member.learner,
                 )
             return bytes(listed.SerializeToString())
+        self.cluster.raft_index += name == "Alarm"
         if name == "Status":
             status = wire.StatusResponse(leader=1, version="3.5.28", isLearner=self.learner)
+            status.raftIndex = status.raftAppliedIndex = self.cluster.raft_index
             status.header.cluster_id, status.header.member_id = 1, self.id
             return bytes(status.SerializeToString())
         return etcdrpc.SnapshotResponse(blob=SNAPSHOT).SerializeToString() if name == "Snapshot" else b""
@@ -182,7 +187,7 @@ def test_one_login_at_voter_authenticates_all_calls_to_all_members(
         (name, token)
         for name in (
             "Status", "Range", "MemberList", "MemberAdd", "MemberPromote", "MoveLeader", "Defragment", "Put",
-            "Snapshot", "MemberRemove",
+            "Snapshot", "MemberRemove", "Alarm",
         )
     }  # fmt: skip
 
@@ -279,3 +284,18 @@ def test_user_without_root_role_is_refused_with_remedy(
     gateway.observe_cluster()
     with pytest.raises(Refused, match="the user in EtcdUser needs etcd's role root"):
         gateway.add_learner("http://127.0.0.9:2380")
+
+
+def test_members_that_respond_before_their_client_urls_are_listed_can_be_called(
+    cluster: FakeAuthCluster, connect: Connect
+) -> None:
+    cluster.unpublished_ids = {1, 2, 3}
+    gateway = connect(ROOT)
+    first, second, learner = read_healthy_members(gateway)
+    gateway.move_leader(first, second)
+    gateway.promote(learner)
+
+
+def test_call_to_a_member_without_a_known_url_is_retryable(connect: Connect) -> None:
+    with pytest.raises(Retryable, match="has not published a client URL yet"):
+        connect(ROOT).read_revision(Member(9, "", ("http://127.0.0.9:2380",)))

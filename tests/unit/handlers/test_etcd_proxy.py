@@ -18,7 +18,7 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Credentials, User
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import FakeCluster
+from tests.support.fake_etcd import FakeCluster, FakeGateway
 from tests.support.fake_stack import FakeStack
 from tests.support.in_process_proxy import create_invoker
 
@@ -212,6 +212,28 @@ def test_hanging_learner_is_not_promoted() -> None:
     environment.etcd.hidden = {environment.etcd.members[0].id}
     gateway.promote(learner)
     assert len(environment.etcd.voters) == 4
+
+
+@pytest.mark.parametrize(
+    ("wait_seconds", "reason"), [(1, "would have no quorum"), (6, "too late to promote")]
+)
+def test_promotion_is_checked_again_after_the_wait_for_the_learner(
+    wait_seconds: int, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    environment, promote = ProxyEnvironment(), FakeGateway.promote
+    gateway = environment.create_gateway()
+    gateway.add_learner("http://10.0.0.4:2380")
+    environment.etcd.start_member("10.0.0.4", "m4")
+    learner = gateway.view().learners[0]
+
+    def promote_after_wait(*arguments: Any) -> None:
+        environment.clock.now += wait_seconds
+        environment.etcd.hidden = {learner.id, environment.etcd.members[0].id}
+        promote(*arguments)
+
+    monkeypatch.setattr(FakeGateway, "promote", promote_after_wait)
+    with pytest.raises(Retryable, match=reason):
+        gateway.promote(learner)
 
 
 def test_clock_skew_between_functions_is_tolerated() -> None:

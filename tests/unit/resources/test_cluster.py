@@ -135,7 +135,7 @@ def test_removed_learner_rejoins_without_old_data(monkeypatch: pytest.MonkeyPatc
     world, promote, removed = FakeStack(), FakeGateway.promote, list[Member]()
     members = world.create_cluster(1)
 
-    def promote_after_removal(gateway: FakeGateway, member: Member) -> None:
+    def promote_after_removal(gateway: FakeGateway, member: Member, *_: object) -> None:
         if not removed:
             removed.append(member)
             gateway.cluster.members = [listed for listed in gateway.cluster.members if listed.id != member.id]

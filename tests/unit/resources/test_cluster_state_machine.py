@@ -427,7 +427,7 @@ class ResizeStateMachine(RuleBasedStateMachine):
         return checked_defragment
 
     def _wrap_change(self, change: Callable[..., None]) -> Callable[..., None]:
-        def checked_change(**arguments: Any) -> None:
+        def checked_change(*arguments: Any, **keywords: Any) -> None:
             if self.changes_left is not None:
                 self.changes_left -= 1
                 if self.changes_left < 0 and self.interruption:
@@ -439,7 +439,7 @@ class ResizeStateMachine(RuleBasedStateMachine):
                         self.resizing = False
             etcd = self.world.etcd
             had = etcd.has_quorum
-            change(**arguments)
+            change(*arguments, **keywords)
             if had:
                 assert len(etcd.running_voters) >= compute_quorum_size(len(etcd.voters)), (
                     f"{change} took the quorum away"
