@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import signal
+import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import count
@@ -98,6 +99,19 @@ def _poll_stacks_quickly() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SAM_CLI_POLL_DELAY", "1")
         yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _forbid_release_lookups() -> None:
+    """Fail a test before it queries the real GitHub. The product would hide an ordinary error behind its fallback."""
+
+    class GitHubGuard(urllib.request.BaseHandler):
+        def https_request(self, request: urllib.request.Request) -> urllib.request.Request:
+            if request.host == "github.com":
+                pytest.fail(f"a test must not request {request.full_url}")
+            return request
+
+    urllib.request.install_opener(urllib.request.build_opener(GitHubGuard))
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from etcd_resize.etcd import releases
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
@@ -52,6 +53,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     ]
     path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
     changer.echo(f"{name}: etcd {path_text}. Each step replaces all members, one at a time.")
+    if warning := releases.describe_untested_version(upgrade_path[-1].lower()):
+        changer.echo(f"Warning: {warning}")
     for number, version in enumerate(upgrade_path, 1):
         plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
         changed = {"EtcdVersion": version, **replacement.build_replacement_parameters(account, stack, ())}

@@ -248,6 +248,8 @@ class Account(StackReader):
             "AWS_DEFAULT_REGION": self.region,
             "AWS_REGION": self.region,
             "SAM_CLI_TELEMETRY": "0",
+            # The command looks up etcd's releases in the playground, which could not install those on GitHub.
+            "INTERNET_ON_LOOPBACK": f"{SERVER_HOST}:{self.port}",
             **dict.fromkeys(("NO_PROXY", "no_proxy"), ",".join(filter(None, no_proxy_entries))),
         }
 

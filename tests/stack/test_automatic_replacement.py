@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from playground.client.account import SERVER_HOST
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -123,8 +122,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         world.wait_for_healthy_voters(1)
         report = fetch_health_report(world)
         assert (report["refreshing"], report["newer_version"], report["warnings"]) == ("", newer, [])
-        github = f"INTERNET_ON_LOOPBACK={SERVER_HOST}:{playground.port} SSL_CERT_FILE={playground.certificate_path}"
-        assert f"The sha256 of etcd {newer} for " in desk.deploy([f"{github} etcd-resize upgrade"])
+        assert f"The sha256 of etcd {newer} for " in desk.deploy(["etcd-resize upgrade"])
     packed = archives.format_version_with_archive_checksum(playground.etcd_binaries[known], newer)
     assert playground.get_stack_parameters("secured")["EtcdVersion"] == packed
 

@@ -165,6 +165,7 @@ class FakeStack(FakeCloudFormation):
             secrets=self.secrets,
             clock=self.clock,
             find_published_releases=lambda _: self.published,
+            fetch_newer_releases=self.fetch_newer_releases,
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
             run_in_background=run_immediately,
@@ -177,6 +178,10 @@ class FakeStack(FakeCloudFormation):
 
     def can_resolve(self, _: str) -> bool:
         return self.resolves_domain
+
+    def fetch_newer_releases(self, _version: str) -> ArchiveChecksums:
+        """Return the etcd releases that the fake GitHub has published."""
+        return self.published
 
     def download(self, url: str, checksums: Iterable[str]) -> bytes:
         """Return fake content for any URL, as if every file existed on the internet."""

@@ -111,6 +111,7 @@ def create_services_with_fake_aws(
         FakeSecrets(),
         clock,
         find_published_releases=lambda _: {},
+        fetch_newer_releases=lambda _: {},
     )
 
 

@@ -51,6 +51,8 @@ class Services:
     clock: Clock
     find_published_releases: Callable[[str], ArchiveChecksums]
     """Returns the newer patch releases of an etcd version. See ``published.fetch_newer_releases_cached``."""
+    fetch_newer_releases: Callable[[str], ArchiveChecksums]
+    """Returns the same releases without a cache, and raises Refused if GitHub cannot be reached."""
     download: Callable[[str, Iterable[str]], bytes] = download_verified
     """Returns the content of an internet URL if its SHA-256 is in the list. Raises OSError or ValueError."""
     open_copy_bucket: Callable[[str], CopyBucket] = CopyBucket
@@ -78,6 +80,7 @@ def create_services() -> Services:
         secrets=Secrets(),
         clock=time,
         find_published_releases=published.fetch_newer_releases_cached,
+        fetch_newer_releases=published.fetch_newer_releases,
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import ssl
 import time
 import urllib.request
 from collections.abc import Mapping
@@ -42,10 +43,14 @@ def fetch_checksums(version: str, url_template: str = releases.RELEASE_URL_TEMPL
     release, and Refused if GitHub cannot be reached.
     """
     url = request_url = f"{url_template.format(version=version)}/{releases.CHECKSUMS_FILE}"
+    context = None
     if local_host := os.environ.get(FAKE_INTERNET_VARIABLE):
         request_url = urlsplit(url)._replace(scheme="https", netloc=local_host).geturl()
+        context = ssl.create_default_context(cafile=os.environ.get("AWS_CA_BUNDLE"))
     try:
-        with urllib.request.urlopen(request_url, timeout=REQUEST_TIMEOUT_SECONDS) as response:  # noqa: S310 - GitHub, or a test
+        with urllib.request.urlopen(  # noqa: S310 - GitHub, or a test
+            request_url, timeout=REQUEST_TIMEOUT_SECONDS, context=context
+        ) as response:
             return releases.parse_checksums(
                 response.read(MAX_DOWNLOAD_BYTES).decode(errors="replace"), version
             )

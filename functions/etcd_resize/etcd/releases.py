@@ -124,6 +124,18 @@ def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
     return _format_version(_choose_next_version(new, versions)) if new else requested
 
 
+def describe_untested_version(version_text: str) -> str:
+    """Return a warning if an etcd version is newer than all tested minor versions, or else an empty string."""
+    version, (major, minor) = parse_version(version_text), max(MINOR_VERSIONS)
+    if version is None or version[:2] <= (major, minor):
+        return ""
+    return (
+        f"this release of etcd-resize has not been tested with etcd {_format_version(version)}, only up to"
+        f" {major}.{minor}: look for a newer release of etcd-resize, or rehearse a resize and a restore on a"
+        " test cluster"
+    )
+
+
 def can_defragment_safely(version_text: str) -> bool:
     """Return whether a member of this etcd version is safe to defragment automatically."""
     version = parse_version(version_text)
@@ -249,7 +261,7 @@ IMAGE_DIGESTS: dict[str, str] = {
 IMAGE_NAME = "quay.io/coreos/etcd"
 
 DEFAULT_VERSION = "3.6.17"
-"""The etcd version of a new cluster."""
+"""The etcd version of a new cluster, unless a newer patch release has been published."""
 DISTRIBUTION = "distribution"
 """The name for the etcd of the instance's operating system: Debian's package, or the image in Flatcar's systemd
 unit."""
@@ -348,7 +360,7 @@ def choose_etcd_source(
     ):
         known = archives if install_method == "archive" else IMAGE_DIGESTS
         name = (
-            DEFAULT_VERSION
+            find_newer_patch_release(DEFAULT_VERSION, known) or DEFAULT_VERSION
             if voters is None
             else _choose_release_of_same_minor_version(known, _parse_versions(voters))
         )

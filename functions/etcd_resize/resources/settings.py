@@ -38,7 +38,7 @@ from etcd_resize.engine.stack import (
     is_rollback_request,
     with_published_etcd_releases,
 )
-from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
+from etcd_resize.errors import REPLACE_ALL_COMMAND, GaveUp, InvalidRequest, Overtaken, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import check_version_has_options
 from etcd_resize.instance import base_user_data, userdata
@@ -54,7 +54,7 @@ from etcd_resize.model.records import (
     is_nested_stack,
     parse_stack_name,
 )
-from etcd_resize.model.specs import ArchiveChecksums, ImageDescription, MemberSpec
+from etcd_resize.model.specs import ImageDescription, MemberSpec
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.advertised_urls import collect_dns_names
 from etcd_resize.planning.replacement import (
@@ -470,9 +470,7 @@ def _validate_and_prepare_settings(
     longest_identity = Identity(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
     )
-    record = replace(
-        record, published_releases=_discover_and_mirror_new_etcd_releases(services, settings, record, version)
-    )
+    record = _add_published_etcd_releases(services, settings, record, version)
     stack.settings = with_published_etcd_releases(settings, record.published_releases)
     # Release 0.2 accepted the document, but did not store it.
     spec = replace(
@@ -491,7 +489,11 @@ def _validate_and_prepare_settings(
     if legacy_records:
         takeover.write_migrated_state(services, request.prefix, state, state_version)
         record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
-    warnings.append(ca_import.build_shared_ca_warning(stack))
+    warnings += [
+        ca_import.build_shared_ca_warning(stack),
+        releases.describe_untested_version(spec.version or version),
+        *record.warnings,
+    ]
     ca_import.import_authority_if_pending(stack)
     record = replace(record, version=version, warnings=tuple(filter(None, warnings)))
     for warning in record.warnings:
@@ -540,32 +542,49 @@ def _replaces_all_members(record: StoredSettings, size: int) -> bool:
     return bool(markers) and all(new != old for new, old in markers)
 
 
-def _discover_and_mirror_new_etcd_releases(
-    services: Services, settings: Settings, record: StoredSettings, version: str
-) -> ArchiveChecksums:
-    """Look up etcd releases that are newer than the built-in list, and return their checksums.
+def _should_look_up_etcd_releases(settings: Settings, record: StoredSettings, version: str) -> bool:
+    """Return whether to look for etcd releases that are newer than the known ones.
 
-    ``version`` is the etcd version of the cluster. The lookup happens only if the stack does not pin its etcd, and
-    either all members are replaced or the cluster runs a release that is newer than all known ones. The result
-    always includes the checksums that ``record`` already has.
-
-    The archive of the release that new members will get is copied into the bucket. A release that cannot be
-    downloaded is ignored, so that the update does not fail.
+    A stack that pins its etcd never looks. A new cluster looks if it installs etcd's official archives. A running
+    cluster looks if all its members are replaced, or if it runs a release that is newer than all known ones.
     """
+    if settings.version.name or settings.release or settings.image:
+        return False
+    if not version:
+        return not record.published_releases and choose_etcd_source(settings, None).release is not None
     known = {**record.published_releases, **releases.ARCHIVE_CHECKSUMS}
     is_behind = version not in known and not releases.find_newer_patch_release(version, known)
-    is_pinned = settings.version.name or settings.release or settings.image
-    if not version or is_pinned or not (is_behind or _replaces_all_members(record, settings.size)):
-        return record.published_releases
-    published = {**record.published_releases, **services.find_published_releases(version)}
+    return is_behind or _replaces_all_members(record, settings.size)
+
+
+def _add_published_etcd_releases(
+    services: Services, settings: Settings, record: StoredSettings, version: str
+) -> StoredSettings:
+    """Look up newer patch releases of etcd if necessary, and return ``record`` with their checksums added.
+
+    ``version`` is the etcd version of the cluster, or empty for a new cluster. The archive of the release that new
+    members will get is copied into the bucket. If the lookup or the download fails, they get a known release
+    instead, and the record of a new cluster gets a warning.
+    """
+    if not _should_look_up_etcd_releases(settings, record, version):
+        return record
+    # The cached lookup hides a failure, which a new cluster must report.
+    look_up = services.find_published_releases if version else services.fetch_newer_releases
     try:
-        etcd = choose_etcd_source(with_published_etcd_releases(settings, published), version)
+        published = {**record.published_releases, **look_up(version or releases.DEFAULT_VERSION)}
+        etcd = choose_etcd_source(with_published_etcd_releases(settings, published), version or None)
         if etcd.version in published and etcd.release:
             mirror_and_presign_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
-    except (InvalidRequest, Refused) as reason:
-        logger.warning("%s", reason)
-        return record.published_releases
-    return published
+    except (InvalidRequest, Refused) as error:
+        if version:
+            logger.warning("%s", error)
+            return record
+        warning = (
+            f"the cluster starts on etcd {releases.DEFAULT_VERSION}, which may be outdated: {error.problem.text}."
+            f" If etcd-resize status names a newer patch release, run {REPLACE_ALL_COMMAND}"
+        )
+        return replace(record, warnings=(*record.warnings, warning))
+    return replace(record, published_releases=published)
 
 
 def _check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version: str) -> None:

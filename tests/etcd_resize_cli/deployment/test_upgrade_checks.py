@@ -136,3 +136,11 @@ def test_upgrade_says_that_a_stack_of_an_earlier_release_does_not_report_the_v2_
     versions, messages = run_upgrade(monkeypatch, "upgrade 3.6.17", current="3.5.36")
     assert versions == ["3.6.17"]
     assert messages[0].startswith("The stack does not report whether a member serves the v2 API")
+
+
+def test_upgrade_warns_only_about_an_untested_minor_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    untested = f"3.8.0#sha256={'c' * 64}"
+    versions, messages = run_upgrade(monkeypatch, f"upgrade {untested}", current="3.6.17")
+    assert versions == ["3.7.4", untested]
+    assert "has not been tested with etcd 3.8.0, only up to 3.7" in messages[-1]
+    assert "Warning" not in "".join(run_upgrade(monkeypatch, "upgrade 3.7.99")[1])

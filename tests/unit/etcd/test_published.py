@@ -35,7 +35,7 @@ class FakeGitHub(dict[str, str]):
     def publish(self, *versions: str) -> None:
         self.update({version: build_checksum_file(version) for version in versions})
 
-    def open(self, url: str, timeout: float) -> io.BytesIO:
+    def open(self, url: str, timeout: float, **_: object) -> io.BytesIO:
         assert timeout < 10
         version = url.removeprefix("https://github.com/etcd-io/etcd/releases/download/v").split("/")[0]
         self.requested_versions.append(version)

@@ -1,0 +1,88 @@
+"""Test which etcd release a new cluster gets, and the warnings about that choice."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.etcd.releases import DEFAULT_VERSION, IMAGE_DIGESTS, choose_etcd_source
+from etcd_resize.model.specs import EtcdVersion
+from tests.support.fake_stack import FakeStack
+
+MINOR_VERSION = DEFAULT_VERSION.rpartition(".")[0]
+NEWER, NEWEST = f"{MINOR_VERSION}.99", f"{MINOR_VERSION}.100"
+CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
+
+
+def get_member_versions(world: FakeStack) -> set[str]:
+    return {world.etcd.versions[member.id] for member in world.etcd.members}
+
+
+def test_new_cluster_starts_on_the_newest_patch_release() -> None:
+    world = FakeStack(published={NEWEST: CHECKSUMS, NEWER: CHECKSUMS})
+    world.resize(3, EtcdVersion="")
+    assert get_member_versions(world) == {NEWEST}
+    assert world.stack().stored_settings.warnings == ()
+
+
+def test_later_members_get_the_stored_release_even_after_a_rollback() -> None:
+    world = FakeStack(published={NEWER: CHECKSUMS})
+    world.resize(1, EtcdVersion="")
+    world.published = {NEWEST: CHECKSUMS}
+    world.install_error = "etcd does not start"
+    assert not world.deploy(3).ok
+    world.install_error = ""
+    world.resize(3)
+    assert get_member_versions(world) == {NEWER}
+
+
+@pytest.mark.parametrize("failing_call", ["fetch_newer_releases", "download"])
+def test_failure_falls_back_to_the_built_in_release_with_a_warning(
+    failing_call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = FakeStack(published={NEWER: CHECKSUMS})
+    download = world.download
+
+    def fail_except_for_built_in_archive(argument: str, checksums: tuple[str, ...] = ()) -> bytes:
+        if f"/v{DEFAULT_VERSION}/" in argument:
+            return download(argument, checksums)
+        raise OSError("timed out") if failing_call == "download" else Refused("timed out", "try again later")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(world, failing_call, fail_except_for_built_in_archive)
+        world.resize(1, EtcdVersion="")
+    assert get_member_versions(world) == {DEFAULT_VERSION}
+    (warning,) = world.stack().stored_settings.warnings
+    assert f"etcd {DEFAULT_VERSION}, which may be outdated" in warning
+    assert "timed out" in warning
+    assert warning.endswith("run etcd-resize replace --all")
+    world.resize(1, AutomaticReplacement="1-all", Replace1="")
+    assert get_member_versions(world) == {NEWER}
+
+
+@pytest.mark.parametrize(
+    "parameters",
+    [
+        {"EtcdVersion": DEFAULT_VERSION},
+        {"EtcdVersion": "distribution"},
+        {"EtcdRelease": f"https://mirror.example/etcd-v{DEFAULT_VERSION}.tar.gz#sha256={'c' * 64}"},
+        {"Dialect": "ignition", "BaseUserData": ""},
+    ],
+)
+def test_nothing_is_looked_up_if_etcd_has_another_source(
+    parameters: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = FakeStack()
+    monkeypatch.setattr(world, "fetch_newer_releases", lambda _: pytest.fail("GitHub was queried"))
+    assert world.send_settings_event(**{"EtcdVersion": "", **parameters})["Warnings"] == "none"
+
+
+def test_published_archive_does_not_change_the_container_image() -> None:
+    source = choose_etcd_source(EtcdVersion(published={NEWER: CHECKSUMS}), "image", b"", None)
+    assert source.image.endswith(IMAGE_DIGESTS[DEFAULT_VERSION])
+
+
+@pytest.mark.parametrize(("version", "is_untested"), [(NEWER, False), ("3.99.0", True), ("4.0.0", True)])
+def test_untested_minor_version_gets_a_warning(version: str, *, is_untested: bool) -> None:
+    warnings = FakeStack().send_settings_event(EtcdVersion=f"{version}#sha256={'c' * 64}")["Warnings"]
+    assert (f"has not been tested with etcd {version}" in warnings) == is_untested
