@@ -13,6 +13,7 @@ import pytest
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
+from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
 from playground.machines import archives, images
 from tests.support.doc_pages import read_command_blocks
@@ -125,6 +126,22 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         assert f"The sha256 of etcd {newer} for " in desk.deploy(["etcd-resize upgrade"])
     packed = archives.format_version_with_archive_checksum(playground.etcd_binaries[known], newer)
     assert playground.get_stack_parameters("secured")["EtcdVersion"] == packed
+
+
+@pytest.mark.long
+def test_new_cluster_installs_the_newest_published_patch_release(
+    playground: Playground, new_world: Callable[[Playground, str], World]
+) -> None:
+    known = playground.default_etcd_version
+    minor, _, patch = known.rpartition(".")
+    newer = f"{minor}.{int(patch) + 1}"
+    world = new_world(playground, "patched")
+    with world.inject_fault("published", f"{newer} {known}"):
+        world.resize(1, EtcdVersion="")
+    world.resize(2)
+    bucket = get_bucket_name(playground, world.stack)
+    (archive,) = playground.client("s3").list_objects_v2(Bucket=bucket, Prefix="patched/etcd/")["Contents"]
+    assert f"/etcd-v{newer}-" in archive["Key"]
 
 
 def assert_compromised_function_is_denied(role: Role) -> None:
