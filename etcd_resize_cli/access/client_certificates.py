@@ -27,6 +27,7 @@ from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 
 
@@ -253,7 +254,7 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
     With ``only_old``, the newest certificate stays valid. With ``disconnect``, the members restart one at a time,
     which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
-    name, console = application.name, Console(stderr=True, soft_wrap=True, markup=False, highlight=False)
+    name, console = application.name, create_console(stderr=True)
     with console.status("sending the revocation list to the members"):
         response = application.invoke_certificate_action("revoke", old=only_old, disconnects=disconnect)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"

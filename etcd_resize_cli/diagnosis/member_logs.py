@@ -15,13 +15,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from botocore.exceptions import ClientError
-from rich.console import Console
 
 from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.model import log_keys
 from etcd_resize.model.log_keys import StoredLog
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.formatting import escape_control_characters
 
@@ -85,7 +85,7 @@ def _request_log_upload(account: Account, stack: Stack, member: str, hours: floa
         raise CommandError("--hours must be a number greater than 0, like 24 or 0.5")
     _require_member_log_support(stack)
     event = {"action": log_keys.UPLOAD_LOG_ACTION, "member": member, "hours": hours}
-    with Console(stderr=True).status(f"fetching the log of {member}"):
+    with create_console(stderr=True).status(f"fetching the log of {member}"):
         response = invoke_function_or_require_upgrade(account, stack, "upkeep", event)
     if "Refused" in response:
         raise CommandError(response["Refused"])

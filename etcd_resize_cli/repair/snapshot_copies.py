@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -25,6 +27,8 @@ from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.hcl import MANAGED_BY_PARAMETER
 from etcd_resize_cli.errors import CommandError
 
+BUCKET_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
+"""The name of a bucket. Old buckets can have long names, uppercase letters and underscores."""
 SNAPSHOT_KEY_PATTERN = re.compile(rf"(?:.*/)?{SNAPSHOTS_PREFIX}[^/]+")
 COPY_KEY_PATTERN = re.compile(rf"[0-9]{{12}}/[a-z0-9-]+/[^/]+/{SNAPSHOTS_PREFIX}[^/]+")
 """The key of a snapshot copy in ``SnapshotCopyBucket``."""
@@ -103,6 +107,25 @@ def find_snapshot_and_build_new_stack_parameters(
         *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),
         *assignments,
     ]
+
+
+def validate_snapshot_location(location: str) -> None:
+    """Raise CommandError unless ``location`` names a bucket, a folder or an object in S3.
+
+    The scheme ``s3://`` is optional. The path of a local file is refused even if it looks like ``bucket/key``,
+    because a bucket of that name may belong to another account.
+    """
+    if os.path.isfile(location):  # noqa: PTH113 - Path.is_file raises an error for a long S3 key.
+        raise CommandError(
+            f"{location} is a local file, but the snapshot must be in S3. Upload it to one of your buckets in the"
+            " stack's region, and restore it from there:\n"
+            f"  aws s3 cp {shlex.quote(location)} s3://YOUR_BUCKET/snapshot.db"
+        )
+    if not BUCKET_NAME_PATTERN.fullmatch(location.removeprefix("s3://").partition("/")[0]):
+        raise CommandError(
+            f"{location!r} is not a location in S3: name a snapshot like s3://my-bucket/etcd/snapshots/monday.db,"
+            " as etcd-resize snapshot --list prints them"
+        )
 
 
 def require_single_snapshot_uri(uri: str, stack: str) -> None:

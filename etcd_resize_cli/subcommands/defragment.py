@@ -14,11 +14,12 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     invoke_function,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     summary,
 )
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands.output import create_console, print_function_response
+from etcd_resize_cli.subcommands.output import print_function_response
 
 
 def run(account: Account, name: str, _: argparse.Namespace) -> int:

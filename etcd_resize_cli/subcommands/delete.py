@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion.procedure import delete_cluster
 from etcd_resize_cli.subcommands.options import (
     add_yes_option,
 )
-from etcd_resize_cli.subcommands.output import create_console
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     summary,
 )
@@ -21,7 +22,6 @@ from etcd_resize_cli.subcommands.options import (
     add_yes_option,
     parse_member_list,
 )
-from etcd_resize_cli.subcommands.output import create_console
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
 
 

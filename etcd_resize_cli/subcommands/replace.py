@@ -10,6 +10,7 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
     replacement,
 )
@@ -17,7 +18,6 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
 )
-from etcd_resize_cli.subcommands.output import create_console
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
 )

@@ -13,6 +13,7 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     situations,
     summary,
@@ -21,7 +22,6 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
 )
-from etcd_resize_cli.subcommands.output import create_console
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
 )

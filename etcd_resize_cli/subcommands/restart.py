@@ -9,8 +9,8 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.restart.procedure import restart_members
-from etcd_resize_cli.subcommands.output import create_console
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
     parameters,
     release_template,
@@ -25,7 +26,6 @@ from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
     add_yes_option,
 )
-from etcd_resize_cli.subcommands.output import create_console
 from etcd_resize_cli.subcommands.stack_changes import (
     build_stack_changer,
     upload_and_deploy,
@@ -61,6 +61,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     With ``--prefix``, only some keys are restored, and the cluster keeps running.
     """
+    snapshot_copies.validate_snapshot_location(arguments.snapshot)
     if arguments.prefix is not None or arguments.overwrite:
         prefix_restore.restore_prefix(account, name, arguments, create_console())
         return 0
@@ -85,6 +86,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         account, arguments.snapshot, assignments, changer.echo
     )
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
+    snapshot_copies.validate_snapshot_location(requested["RestoreFrom"])
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )

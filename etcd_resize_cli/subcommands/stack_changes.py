@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
     parameters,
     release_template,
@@ -17,7 +18,6 @@ from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis import (
     summary,
 )
-from etcd_resize_cli.subcommands.output import create_console
 
 
 def upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None:
