@@ -13,7 +13,11 @@ from botocore.exceptions import ClientError
 from etcd_resize import errors
 from etcd_resize.aws import paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create
+from etcd_resize.model.report import (
+    HealthReport,
+)
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
 
@@ -263,10 +267,14 @@ def invoke_function_or_require_upgrade(
         raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
 
 
-def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> dict[str, Any]:
+def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> HealthReport:
     """Invoke the health function and return its report.
 
     The function changes nothing, unless the stack runs release 0.4 or older. With ``test_write``, it also writes
     its own key through each member to measure ``write_seconds``.
     """
-    return invoke_function(account, stack, "health", {"action": "look", "test_write": test_write})
+    document = invoke_function(account, stack, "health", {"action": "look", "test_write": test_write})
+    try:
+        return parse_report(document)
+    except errors.MalformedRecord as error:
+        raise CommandError(error.full_message) from error

@@ -2,7 +2,6 @@
 
 Each module names the release that needs it, and can be deleted when the command no longer supports that release:
 
-    legacy_report        0.5 and earlier: parse the messages in a health report
     role_revision        0.6 and earlier: infer the required revision of the service role
     upload_permission    0.6: check a permission that the functions test too late in a restore
 
@@ -11,10 +10,11 @@ The following special cases cannot be separated. Each is a branch of code that c
 - Release 0.2: ``cloud.stacks`` explains a missing output or function, and ``templates`` refuses to rebuild the
   settings.
 - Release 0.4 and earlier: ``access.keys`` recognizes the old subject of the shared certificate.
-  ``diagnosis.findings`` counts all members as the stack's own, and ``deployment.replacement`` toggles the
-  replacement markers. ``repair.recovery`` refuses a recovery, and ``repair.state_writer`` skips an empty state.
+  ``deployment.replacement`` toggles the replacement markers.
+  ``repair.recovery`` refuses a recovery, and ``repair.state_writer`` skips an empty state.
 - Release 0.5 and earlier: ``access.connection`` recognizes a certificate folder that records no account.
   ``repair.confirmation`` and ``repair.recovery`` work without a recovery preview.
+  ``cloud.report_parser`` parses the messages in a health report.
 - Release 0.6 and earlier: ``access.client_certificates`` treats the state of authentication as unknown.
 - Any release that lacks a feature: ``cloud.stacks``, ``deployment.terraform`` and ``diagnosis.prefixes`` ask the user
   to deploy the current release first.

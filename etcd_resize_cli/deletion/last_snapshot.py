@@ -7,12 +7,15 @@ even if the snapshot fails.
 from __future__ import annotations
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.report import (
+    UNAVAILABLE,
+    HealthReport,
+)
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
 from etcd_resize_cli.diagnosis import members, summary
-from etcd_resize_cli.diagnosis.findings import HealthReport
 from etcd_resize_cli.errors import CommandError
 
 RESOURCES_NEEDED_FOR_DELETION = {
@@ -36,21 +39,21 @@ def fetch_health_and_final_snapshot_blocker(account: Account, stack: Stack) -> t
     if (
         obstacle := describe_missing_resources_blocking_deletion(inventory, stack.status)
     ) or stack.status == "DELETE_FAILED":
-        return {}, obstacle
+        return HealthReport(), obstacle
     try:
         health = fetch_health_report(account, stack)
     except CommandError as problem:
         if inventory.damages:
-            return {}, f"{inventory.damages[0].problem.text}. Run etcd-resize status"
+            return HealthReport(), f"{inventory.damages[0].problem.text}. Run etcd-resize status"
         if inventory.missing:
-            return {}, _format_deleted_resources_message(inventory)
+            return HealthReport(), _format_deleted_resources_message(inventory)
         # A stack has no health function if it is from an early release, or if its creation failed.
         is_report_expected = stack.was_created and stack.status != "CREATE_FAILED" and problem.kind != "stack"
-        return {}, str(problem) if is_report_expected or problem.kind == "missing" else ""
+        return HealthReport(), str(problem) if is_report_expected or problem.kind == "missing" else ""
     instances = (
-        members.list_instances(account, stack) if stack.was_created and summary.needs_recovery(health) else ()
+        members.list_instances(account, stack) if stack.was_created and health.state == UNAVAILABLE else ()
     )
-    stopped = [instance.member for instance in instances if instance.state in {"stopping", "stopped"}]
+    stopped = [instance.member for instance in instances if instance.is_stopped]
     return health, summary.find_reason_final_snapshot_would_fail(health, stopped)
 
 

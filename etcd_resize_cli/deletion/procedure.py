@@ -9,6 +9,7 @@ from contextlib import suppress
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.model.report import HealthReport
 from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -25,7 +26,6 @@ from etcd_resize_cli.deployment import (
     service_roles,
 )
 from etcd_resize_cli.diagnosis import (
-    findings,
     members,
     summary,
 )
@@ -60,7 +60,7 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
         with console.status("taking a trial snapshot before the deletion"):
             return last_snapshot.take_trial_snapshot(account, stack)
 
-    can_take_snapshot = bool(health.get("has_quorum")) and not obstacle
+    can_take_snapshot = health.has_quorum and not obstacle
     if arguments.without_snapshot and can_take_snapshot and not try_snapshot():
         raise CommandError(
             "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
@@ -111,7 +111,7 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
     _print_restore_command(account, stack, format_global_options(arguments))
 
 
-def _require_safe_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) -> None:
+def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) -> None:
     """Raise CommandError if the stack cannot be deleted safely.
 
     A deletion is unsafe if members of other stacks would lose their quorum, or if no last snapshot can be taken.

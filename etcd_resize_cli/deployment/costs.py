@@ -10,15 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeAlias
 
-from etcd_resize.maintenance.report import (
-    MAX_SNAPSHOT_AGE_INTERVALS,
-    HealthReport,
-    Observations,
-    build_metrics,
-    build_report,
-    compute_max_snapshot_age,
-    select_metrics_needed_by_alarms,
-)
+from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
+from etcd_resize.maintenance.report.results import HealthCheck, Observations
+from etcd_resize.maintenance.report.verdict import build_report
+from etcd_resize.maintenance.report.warnings import MAX_SNAPSHOT_AGE_INTERVALS, compute_max_snapshot_age
 from etcd_resize.model.membership import ClusterView, DesiredMember, Health, Identity, Member, VoterCheck
 from etcd_resize.model.records import ManagedMember, State
 
@@ -193,7 +188,7 @@ def estimate_monitoring_costs(
     )
 
 
-def build_sample_health_report(size: int) -> HealthReport:
+def build_sample_health_report(size: int) -> HealthCheck:
     """Build a sample health report of a cluster with ``size`` members, no problems and no unknown values."""
     desired_members = [
         DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}")

@@ -41,10 +41,10 @@ def check_v2_api_unused(
     """
     if not v2_api.is_removed_by_upgrade(stack.get_output("EtcdVersion"), target_version):
         return
-    reported_members = fetch_health_report(account, stack).get("members", [])
-    if serving := [member["name"] for member in reported_members if member.get("serves_v2")]:
+    reported_members = fetch_health_report(account, stack).members
+    if serving := [member.name for member in reported_members if member.serves_v2]:
         raise CommandError(f"nothing was changed, because {v2_api.build_upgrade_error(serving)}")
-    if not any("serves_v2" in member for member in reported_members):
+    if all(member.serves_v2 is None for member in reported_members):
         echo("The stack does not report whether a member serves the v2 API, which etcd 3.6 does not have.")
     echo("If the cluster has old keys of the v2 API, the step to etcd 3.6 rolls back, and says what to do.")
 

@@ -12,16 +12,22 @@ import time
 from argparse import Namespace
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.model.report import (
+    HEALTHY,
+    HealthReport,
+)
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import formatting
 from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.diagnosis import findings, situations
+from etcd_resize_cli.diagnosis import findings, observation
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
 
 FIRST_BATCH_TIMEOUT_SECONDS = 3.0
@@ -59,6 +65,8 @@ class ClusterRow:
     snapshot_age: float | None
     """The age of the newest snapshot in seconds."""
     next: str
+    quorum: str = ""
+    diagnosis: tuple[dict[str, Any], ...] = field(default=(), compare=False)
 
     @property
     def table_cells(self) -> tuple[str, ...]:
@@ -66,7 +74,9 @@ class ClusterRow:
         age = "-" if self.snapshot_age is None else formatting.format_age(self.snapshot_age)
         versions = ",".join(self.etcd) or "?"
         health = (
-            HEALTH_BY_STACK_STATUS.get(self.status, self.health) if self.health == "unknown" else self.health
+            HEALTH_BY_STACK_STATUS.get(self.status, "unknown")
+            if "unknown" in {self.health, self.quorum}
+            else self.health
         )
         return (
             self.stack,
@@ -179,7 +189,7 @@ def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespa
     """
     region = account.region if arguments.all_regions else getattr(arguments, "region", "")
     options = format_global_options(Namespace(**{**vars(arguments), "stack": stack.name, "region": region}))
-    release, health = "", dict[str, Any]()
+    release, situation = "", Situation(HealthReport())
     try:
         body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
         # boto3 parses JSON templates.
@@ -187,15 +197,17 @@ def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespa
         if stacks.CLUSTER_RESOURCE_TYPE not in template:
             return None
         release = match[1] if (match := RELEASE_VERSION_PATTERN.search(template)) else ""
-        situation, _ = situations.observe_stack(account, stack, brief=True)
-        health = {**situation.report}
-        command = findings.choose_next_command(findings.diagnose_problems(situation), options)
-    except (BotoCoreError, ClientError, CommandError):
-        command = ""
-    state = health.get("state", "unknown")
-    if not command and state != "healthy":
+        situation, _ = observation.observe_stack(account, stack, brief=True)
+        diagnosis = diagnose_problems(replace(situation, options=options))
+    except (BotoCoreError, ClientError, CommandError) as error:
+        diagnosis = [findings.Finding("unknown", str(error))]
+    health, state = situation.report, situation.state or "unknown"
+    command = findings.choose_next_command(diagnosis, options)
+    if not command and (
+        state != HEALTHY or any(finding.severity > findings.Severity.NOTICE for finding in diagnosis)
+    ):
         command = f"etcd-resize {options} status"  # ``status`` prints the reason.
-    versions = tuple(sorted({member["version"] for member in health.get("members", ()) if member["version"]}))
+    versions = tuple(sorted({member.version for member in health.members if member.version}))
     size = int(stack.parameters["ClusterSize"])
     return ClusterRow(
         account.region,
@@ -205,6 +217,8 @@ def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespa
         state,
         versions,
         release,
-        health.get("snapshot_age"),
+        health.snapshot_age,
         command,
+        situation.assessment.quorum,
+        tuple(findings.serialize_finding(finding, options) for finding in diagnosis),
     )

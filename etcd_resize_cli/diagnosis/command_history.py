@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from etcd_resize.errors import Problem
 from etcd_resize_cli.cloud import config_folder
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.errors import CommandError
 
 HISTORY_RETENTION_SECONDS = 3600.0
@@ -44,7 +44,7 @@ class CommandHistory:
         command = _IGNORED_OPTIONS_PATTERN.sub("", " ".join(("etcd-resize", *command_line)))
         self._save(self._advised_kinds, {**self._runs, command: (time.time(), error, self._advised_kinds)})
 
-    def record_problems_and_describe_failed_fix(self, problems: Sequence[Problem]) -> str:
+    def record_problems_and_describe_failed_fix(self, problems: Sequence[Finding]) -> str:
         """Return a message if the user has already tried the suggested fix for these problems, and it did not help.
 
         Return an empty string if the suggested command was not run recently, or if it succeeded for different

@@ -15,18 +15,20 @@ from etcd_resize.aws import (
     find_instances,
     parse_tags,
 )
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import (
+    StoredMember,
+)
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.findings import MemberInstance
-from etcd_resize_cli.errors import CommandError
 
 VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time after its launch."""
 
 
 def list_instances(
-    account: Account, stack: Stack, member: str = "", managed: Iterable[Mapping[str, str]] = ()
+    account: Account, stack: Stack, member: str = "", managed: Iterable[StoredMember] = ()
 ) -> list[MemberInstance]:
     """Return the EC2 instances of all members of the stack, or only those of ``member``.
 
@@ -42,9 +44,9 @@ def list_instances(
         instance.id: instance for instance in _describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
     }
     unmatched = {
-        managed_member["instance"]: managed_member
+        managed_member.instance: managed_member
         for managed_member in managed
-        if managed_member["instance"] not in by_id
+        if managed_member.instance not in by_id
     }
     if unmatched:
         for instance in _describe_instances(account, {"instance-id": [*unmatched]}):
@@ -52,12 +54,12 @@ def list_instances(
                 tagged = instance.state == TERMINATED
                 by_id[instance.id] = replace(
                     instance,
-                    member=managed_member["name"],
-                    address=managed_member["address"],
+                    member=managed_member.name,
+                    address=managed_member.address,
                     has_provider_tag=tagged,
                 )
     terminated = [
-        MemberInstance(managed_member["name"], managed_member["address"], instance_id, TERMINATED)
+        MemberInstance(managed_member.name, managed_member.address, instance_id, TERMINATED)
         for instance_id, managed_member in unmatched.items()
     ]
     return sorted([*by_id.values(), *terminated], key=lambda instance: (instance.member, instance.address))
@@ -123,16 +125,3 @@ def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:
     if launch_time - min(attach_times, default=launch_time) < VOLUME_ATTACH_WINDOW:
         return float("inf")
     return float((datetime.now(UTC) - launch_time).total_seconds())
-
-
-def get_instance_id(account: Account, stack: Stack, member: str) -> str:
-    """Return the ID of a member's instance. Raise CommandError unless the member has exactly one instance."""
-    candidates = list_instances(account, stack, member)
-    if len(candidates) != 1:
-        problem = (
-            "is being replaced now: wait until that has finished"
-            if candidates
-            else "has no instance: run etcd-resize status"
-        )
-        raise CommandError(f"{member} {problem}")
-    return candidates[0].id

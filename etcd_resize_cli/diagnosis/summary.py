@@ -1,71 +1,57 @@
 """Format the health report as text, and answer simple questions about it. This module does no I/O.
 
-The module ``findings`` decides what the user should do.
+The module ``ranking`` decides what the user should do.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import (
+    UNAVAILABLE,
+    HealthReport,
+    ReportedMember,
+)
+from etcd_resize.planning.assessment import (
+    Quorum,
+    assess_cluster,
+)
 from etcd_resize_cli import formatting
-from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, get_member_address
-from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.situation import Situation
 
 MIB = 1024 * 1024
-TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
-"""The kinds of problems that a stack update causes, and that disappear when it finishes."""
-URGENT_WARNING_KINDS = {"disk", "read-only", "out-of-memory", "open-files", "flapping", "downgrade"}
-"""The kinds of warnings with which a cluster is not called fine, although all its members are healthy."""
 
 
-def drop_transient_problems(report: HealthReport) -> HealthReport:
-    """Return a copy of the report without the problems that members cause while they join or leave."""
-    if "state" not in report:
-        return report
-    joining = {member["id"] for member in report["members"] if member["learner"]}
-    lasting = [
-        problem
-        for problem in parse_report_problems(report, "problems")
-        if problem.kind not in TRANSIENT_PROBLEM_KINDS and problem.member not in joining
-    ]
-    state = "healthy" if report["state"] == "degraded" and not lasting else report["state"]
-    values = {
-        "problems": [*map(to_dict, lasting)],
-        "warnings": [*map(to_dict, parse_report_problems(report, "warnings"))],
-    }
-    return {**report, "state": state, "wanted": len(report["members"]), "findings": values}
-
-
-def is_login_rejected(report: HealthReport) -> bool:
-    """Return whether etcd is running, but rejects the login of the stack's Lambda functions.
-
-    The health of the members is unknown in that case.
-    """
-    return report.get("state") == "degraded" and not report["members"]
-
-
-def format_health_headline(stack: str, report: HealthReport) -> str:
-    """Return one sentence that states whether the cluster works and how many members are healthy."""
-    if "state" not in report:
+def format_health_headline(stack: str, situation: Situation, findings: Collection[Finding]) -> str:
+    """Return one sentence that states whether the cluster works, which follows from its most severe finding."""
+    report, assessment = situation.report, situation.assessment
+    if not report.state:
         return f"{stack} has no health report."
-    members = report["members"]
-    total = max(report["wanted"], len(members))  # Other stacks may have members in the cluster.
-    count = f"{sum(member['healthy'] for member in members)} of {total} members are healthy"
-    if is_login_rejected(report):
+    if report.is_login_rejected:
         return f"{stack} works, but its functions have no access to etcd."
-    if report["state"] == "healthy" and (rejected := report.get("rejected_clients")):
+    # Other stacks may have members in the cluster.
+    total = (situation.is_changing and len(report.members)) or max(report.wanted, len(report.members))
+    healthy = sum(member.is_serving for member in assessment.members)
+    count = f"{healthy} of {total} members are healthy"
+    severity = max((finding.severity for finding in findings), default=Severity.NOTICE)
+    if severity == Severity.OUTAGE:
+        return f"{stack} does not work: clients cannot write. {count}."
+    if assessment.quorum == Quorum.UNKNOWN:
+        answering = sum(member.is_responding for member in assessment.members)
+        return f"It is unknown whether {stack} works: {answering} of {total} members answer its functions."
+    if severity == Severity.PROBLEM or not situation.is_healthy:
+        verdict = "works, but something is wrong"
+    elif rejected := report.rejected_clients:
         clients = f"the client {rejected[0]}" if len(rejected) == 1 else f"{len(rejected)} clients"
-        return f"{stack} works, but {clients} cannot connect: {count}."
-    if report["state"] == "healthy":
-        warning_kinds = {warning.kind for warning in parse_report_problems(report, "warnings")}
-        verdict = "works, but needs attention" if warning_kinds & URGENT_WARNING_KINDS else "is fine"
-        return f"{stack} {verdict}: {count}."
-    if report["state"] == "degraded" and not report.get("alarms"):
-        return f"{stack} works, but something is wrong: {count}."
-    return f"{stack} does not work: clients cannot write. {count}."
+        verdict = f"works, but {clients} cannot connect"
+    elif severity == Severity.WARNING:
+        verdict = "works, but needs attention"
+    else:
+        verdict = "is fine" if healthy == total else "works, and its members are changing"
+    return f"{stack} {verdict}: {count}."
 
 
 def describe_running_or_failed_stack_operation(status: str) -> str:
@@ -80,33 +66,23 @@ def is_failed_status(status: str) -> bool:
     return not status.endswith("_IN_PROGRESS") and (not status.endswith("E_COMPLETE") or "ROLLBACK" in status)
 
 
-def needs_recovery(report: HealthReport) -> bool:
-    """Return whether the cluster has no quorum, or an earlier recovery has not finished."""
-    return report.get("state") == "unavailable" or report.get("recovering", False)
-
-
-def is_cluster_healthy(report: HealthReport) -> bool:
-    """Return whether the report states that the cluster is healthy."""
-    return report.get("state") == "healthy"
-
-
 def format_member_table(report: HealthReport, instances: Collection[MemberInstance]) -> list[str]:
     """Return the lines of a table with one row for each member, and for each instance that has no member."""
     rows = [("member", "", "etcd", "database", "image", "zone", "address", "instance")]
     by_address = {instance.address or instance.id: instance for instance in instances}
-    for member in sorted(report.get("members", []), key=lambda member: member["name"]):
-        instance = by_address.pop(get_member_address(member), None)
-        name = member["name"] or (instance.member if instance else member["id"])
+    for member in sorted(report.members, key=lambda member: member.name):
+        instance = by_address.pop(member.address, None)
+        name = member.name or (instance.member if instance else member.id)
         rows.append(
             (
                 name,
                 *_format_member_cells(member),
                 instance.zone if instance else "",
-                get_member_address(member),
+                member.address,
                 _format_instance_cell(instance) if instance else "",
             )
         )
-    absent = "NO MEMBER" if report.get("members") else "?"
+    absent = "NO MEMBER" if report.members else "?"
     rows += [
         (
             instance.member,
@@ -128,30 +104,30 @@ def _format_instance_cell(instance: MemberInstance) -> str:
     return instance.id if instance.state == "running" else f"{instance.id} {instance.state}"
 
 
-def _format_member_cells(member: Mapping[str, Any]) -> tuple[str, str, str, str]:
+def _format_member_cells(member: ReportedMember) -> tuple[str, str, str, str]:
     """Return the table cells for a member's role, etcd version, database size and image."""
-    role = "leader" if member["leader"] else "learner" if member["learner"] else "healthy"
+    role = "leader" if member.leader else "learner" if member.learner else "healthy"
     return (
-        role if member["healthy"] else "NOT HEALTHY",
-        member["version"] or "?",
-        f"{member['db_size'] / MIB:.0f} MiB, {member['quota_used']:.0%}" if member["version"] else "?",
+        role if member.healthy else "NOT HEALTHY",
+        member.version or "?",
+        f"{member.db_size / MIB:.0f} MiB, {member.quota_used:.0%}" if member.version else "?",
         _format_image_age(member),
     )
 
 
-def _format_image_age(member: Mapping[str, Any]) -> str:
+def _format_image_age(member: ReportedMember) -> str:
     """Format the age of a member's AMI in days, and mention a newer AMI if there is one.
 
     An AMI is shown as ``withdrawn`` if its age is unknown and a newer one exists.
     """
-    days, newer = member.get("image_days"), member.get("newer_image")
+    days, newer = member.image_days, member.newer_image
     age = f"{days:.0f} days" if days is not None else "withdrawn" if newer else "?"
     return f"{age}, newer exists" if newer else age
 
 
 def format_snapshot_copy_age(report: HealthReport) -> str:
     """Return a sentence about the age of the newest snapshot copy in another region or account, if there is one."""
-    if (seconds := report.get("copy_age")) is None:
+    if (seconds := report.copy_age) is None:
         return ""
     return (
         f"The newest copy of a snapshot in another region or account is {formatting.format_age(seconds)} old."
@@ -160,7 +136,7 @@ def format_snapshot_copy_age(report: HealthReport) -> str:
 
 def format_patch_release_notice(report: HealthReport) -> str:
     """Return a notice that a newer etcd patch release exists, or an empty string if the members run the newest."""
-    version = report.get("newer_version")
+    version = report.newer_version
     return f"etcd {version} is a newer patch release: etcd-resize upgrade installs it." if version else ""
 
 
@@ -174,48 +150,17 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
 
 def describe_defragmentation_risk(report: HealthReport) -> str:
     """Return a warning if the etcd version of a member makes a defragmentation risky, or else an empty string."""
-    return releases.describe_defragmentation_risk(member["version"] for member in report.get("members", ()))
-
-
-def is_member_removed(report: HealthReport, name: str) -> bool:
-    """Return whether the cluster has a quorum and does not list a member of this name."""
-    return bool(report.get("has_quorum")) and all(member["name"] != name for member in report["members"])
-
-
-def is_member_healthy(report: HealthReport, name: str) -> bool:
-    """Return whether the cluster has a healthy member of this name."""
-    return any(member["name"] == name and member["healthy"] for member in report.get("members", []))
-
-
-def list_unhealthy_voters(report: HealthReport) -> list[str]:
-    """Return the names of the voting members that are not healthy."""
-    members = report.get("members", ())
-    return [member["name"] for member in members if not (member["healthy"] or member["learner"])]
+    return releases.describe_defragmentation_risk(member.version for member in report.members)
 
 
 def find_login_problem(report: HealthReport) -> str:
-    """Return the message of the authentication problem that blocks the Lambda functions, or an empty string.
-
-    With such a problem, the functions can neither take snapshots nor change members.
-    """
-    return next(
-        (
-            str(problem)
-            for problem in parse_report_problems(report, "problems")
-            if problem.kind in {"login", "password"}
-        ),
-        "",
-    )
+    """Return why etcd lets the functions neither take snapshots nor change members, or else an empty string."""
+    return next(map(str, report.select_problems("login", "password")), "")
 
 
 def list_foreign_voters(report: HealthReport) -> list[str]:
-    """Return the names of the healthy voters that this stack did not add, or none if there is no quorum."""
-    own_addresses = {managed["address"] for managed in report.get("managed", ())}
-    return [
-        member["name"]
-        for member in (report["members"] if own_addresses and report.get("has_quorum") else ())
-        if member["healthy"] and not member["learner"] and get_member_address(member) not in own_addresses
-    ]
+    """Return the names of the healthy voters that this stack did not add."""
+    return [voter.name for voter in assess_cluster(report).voters if voter.is_serving and not voter.is_own]
 
 
 def describe_whether_deletion_takes_snapshot(report: HealthReport) -> str:
@@ -223,7 +168,7 @@ def describe_whether_deletion_takes_snapshot(report: HealthReport) -> str:
 
     The text completes a sentence that begins with "The bucket NAME".
     """
-    if report.get("state") == "unavailable":
+    if report.state == UNAVAILABLE:
         return (
             "stays, but gets no last snapshot, because the cluster does not answer.\nIf you need its newest data, run"
             " etcd-resize restart first, with the names of its members."
@@ -237,9 +182,9 @@ def find_reason_final_snapshot_would_fail(report: HealthReport, stopped: Sequenc
     The message includes a remedy. The provider function would refuse the deletion for the same reason. ``stopped``
     names the members whose instances are stopped.
     """
-    if report.get("recovering"):
+    if report.recovering:
         return "a repair or a restore has not finished. Run etcd-resize repair"
-    if stopped and report.get("state") == "unavailable":
+    if stopped and report.state == UNAVAILABLE:
         return f"stopped instances may have the newest data. Run etcd-resize restart {' '.join(stopped)}"
     return find_login_problem(report)
 

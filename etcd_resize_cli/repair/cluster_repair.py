@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -14,15 +14,21 @@ from etcd_resize.errors import REPAIR_COMMAND, Retryable
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from etcd_resize.model.specs import TERMINATED
-from etcd_resize.planning.rules import choose_next_leader
+from etcd_resize.planning.assessment import (
+    Assessment,
+    assess_cluster,
+)
+from etcd_resize.planning.safety import Verdict, choose_successor, judge_removal
 from etcd_resize_cli.cloud import image_parameter, instance_power, monitoring
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
-from etcd_resize_cli.diagnosis import findings, slow_members
-from etcd_resize_cli.diagnosis.findings import Situation
-from etcd_resize_cli.diagnosis.report_problems import list_affected_members
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, invoke_function
+from etcd_resize_cli.diagnosis.actions import REPAIR
+from etcd_resize_cli.diagnosis.checks.database import check_database_space
+from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members
+from etcd_resize_cli.diagnosis.checks.stack import PROVIDER_ERRORS_ALARM, find_orphaned_instances
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair import fencing, member_stacks
@@ -51,58 +57,49 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
-    yield from _plan_leadership_transfer(account, stack, situation.report)
-    if orphaned := findings.find_orphaned_instances(situation):
+    if (successor := situation.slowness.successor) and (leader := situation.assessment.leader):
+        yield Repair(
+            f"move the leadership away from {leader.name}, which is too slow",
+            partial(_move_leadership_away, account, stack, leader.id, successor.id),
+        )
+    if orphaned := find_orphaned_instances(situation):
         names = ", ".join(instance.label for instance in orphaned)
         ids = [instance.id for instance in orphaned]
         yield Repair(
             f"delete the instances that a rollback has left without a member: {names}",
             partial(_delete_orphaned_instances_and_their_stacks, account, stack, ids),
         )
-    if list_affected_members(situation.report, "revocation"):
+    if situation.report.list_affected_members("revocation"):
         yield Repair(
             "send the revocation list again",
             lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
         )
-    if situation.report.get("has_quorum"):
+    if situation.report.has_quorum:
         yield from _plan_etcd_repairs(account, stack, situation)
-
-
-def _plan_leadership_transfer(
-    account: Account, stack: Stack, report: findings.HealthReport
-) -> Iterator[Repair]:
-    """Yield a repair that moves the leadership if the leader is too slow, whether or not reads still succeed."""
-    leader = slow_members.find_leader_that_should_step_down(report)
-    if leader_id := leader["id"] if leader else slow_members.find_slow_leader_id(report):
-        slow_volume_ids = slow_members.list_member_ids_with_slow_volume(report)
-        yield Repair(
-            f"move the leadership away from {leader_id}, which is too slow",
-            partial(_move_leadership_away, account, stack, leader_id, slow_volume_ids),
-        )
 
 
 def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
     """Yield the repairs that need a quorum: removing members, defragmenting, and renewing certificates."""
     removal_reasons = {
-        member["id"]: f"{findings.format_member_label(member)} does not answer, and is not of this stack"
-        for member in findings.find_removable_foreign_members(situation)
+        member.id: f"{member.name} does not answer, and is not of this stack"
+        for member in find_removable_foreign_members(situation)
     }
     removal_reasons |= dict.fromkeys(
-        filter(None, list_affected_members(situation.report, "corrupt")), "its data differ"
+        filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
     )
     for member_id, reason in removal_reasons.items():
+        if _judge_removal_by_id(situation.assessment, member_id).is_unsafe:
+            continue
         yield Repair(
             f"remove the member {member_id}, because {reason}",
             partial(_remove_member_and_disarm_corrupt_alarm, account, stack, member_id),
         )
-    if list_affected_members(situation.report, "no-space") and findings.can_defragment_free_enough_space(
-        situation.report
-    ):
+    if any(REPAIR in finding.actions and not finding.obstacle for finding in check_database_space(situation)):
         yield Repair(
             "defragment the databases one after the other, and disarm the alarm NOSPACE",
             lambda: invoke_function(account, stack, "upkeep", {"action": "defragment"}),
         )
-    if list_affected_members(situation.report, "certificate"):
+    if situation.report.list_affected_members("certificate"):
         yield Repair(
             "renew the certificates",
             lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
@@ -114,7 +111,7 @@ def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[R
 
     If the renewal fails again, the repair raises the function's error message.
     """
-    if not (alarm := monitoring.list_firing_alarms(account, stack).get(findings.PROVIDER_ERRORS_ALARM)):
+    if not (alarm := monitoring.list_firing_alarms(account, stack).get(PROVIDER_ERRORS_ALARM)):
         return
 
     def renew_and_reset_alarm() -> None:
@@ -196,26 +193,28 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
             ec2.delete_network_interface(NetworkInterfaceId=interface["NetworkInterfaceId"])
 
 
-def _move_leadership_away(
-    account: Account, stack: Stack, slow_leader_id: str, slow_volume_ids: Collection[str]
-) -> None:
-    """Transfer the leadership from a slow leader to another voter, preferably to one without a slow volume.
+def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str, successor_id: str) -> None:
+    """Transfer the leadership from a slow leader, preferably to the planned successor.
 
-    Do nothing if that member has lost the leadership while the user was asked for confirmation.
+    The cluster is assessed again, because it may have changed while the user was asked for confirmation.
     """
+    assessment = assess_cluster(fetch_health_report(account, stack))
+    if assessment.leader and assessment.leader.id != slow_leader_id:
+        return
+    planned = [voter for voter in assessment.voters if voter.id == successor_id]
+    if not (
+        successor := choose_successor(assessment, planned) or choose_successor(assessment, assessment.voters)
+    ):
+        raise CommandError("no other voter can take over the leadership: run etcd-resize status")
     gateway = ClusterConnection(account, stack).connect_to_cluster()
     voters = {format_hex_id(member.id): member for member in gateway.view().voters}
-    leader = voters.pop(slow_leader_id, None)
-    if leader is None or any(member.health.leader == member.id for member in voters.values()):
-        return
-    reachable = [member for member in voters.values() if member.health.reachable]
-    if not reachable:
-        raise CommandError(
-            "no other voter responds, so none can take over the leadership: run etcd-resize status"
-        )
-    preferred = [member for member in reachable if format_hex_id(member.id) not in slow_volume_ids]
-    gateway.move_leader(leader, choose_next_leader(preferred or reachable))
-    poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
+    if {slow_leader_id, successor.id} <= voters.keys():
+        gateway.move_leader(voters[slow_leader_id], voters[successor.id])
+        poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
+
+
+def _judge_removal_by_id(assessment: Assessment, member_id: str) -> Verdict:
+    return judge_removal(assessment, [member for member in assessment.members if member.id == member_id])
 
 
 def _remove_member_and_disarm_corrupt_alarm(account: Account, stack: Stack, member_id: str) -> None:

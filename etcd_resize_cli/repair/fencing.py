@@ -8,12 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import format_tags
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.planning.fencing import ABANDONED_TAG
 from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
-from etcd_resize_cli.diagnosis import findings
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
+from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.state_repair import Repair
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
@@ -46,10 +47,10 @@ def plan_stopping_abandoned_instances(account: Account, situation: Situation) ->
 
     The repair is not offered while it is known to be futile, unless the cluster does not work either.
     """
-    futile_zones = situation.failed_zones if situation.report.get("has_quorum") else ()
+    futile_zones = situation.failed_zones if situation.report.has_quorum else ()
     instances = [
         instance
-        for instance in findings.find_unfenced_instances(situation)
+        for instance in find_unfenced_instances(situation)
         if instance.state == "running" and instance.zone not in futile_zones
     ]
     if instances:

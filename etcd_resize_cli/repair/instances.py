@@ -11,14 +11,17 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.report import (
+    StoredMember,
+)
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import MemberInstance
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.cluster_connection import create_etcd_proxy_client
@@ -31,9 +34,9 @@ class InstanceControl:
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
         self._account, self._stack, self._console = account, stack, console
 
-    def list_instances(self) -> list[MemberInstance]:
-        """Return the members' instances, except for those that are terminated."""
-        return members.list_instances(self._account, self._stack)
+    def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
+        """Return the members' instances, without the terminated ones unless ``managed`` has them."""
+        return members.list_instances(self._account, self._stack, managed=managed)
 
     def read_statuses(self, instances: Collection[MemberInstance]) -> dict[MemberInstance, InstanceStatus]:
         """Ask the agent of each instance for its status, through the proxy function."""

@@ -13,7 +13,12 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.report import HealthReport
 from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize.planning.assessment import (
+    Assessment,
+    assess_cluster,
+)
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
@@ -28,8 +33,8 @@ from etcd_resize_cli.cloud.stacks import (
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import failure_report, replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import outdated_role, situations
-from etcd_resize_cli.diagnosis.findings import HealthReport, Situation
+from etcd_resize_cli.diagnosis import observation, outdated_role
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -76,10 +81,15 @@ class StackOperations:
         """Return the report of the health function."""
         return fetch_health_report(self.account, self.stack)
 
+    def assess_cluster(self) -> Assessment:
+        """Assess the cluster from a new health report and the current state of its instances."""
+        report = self.fetch_health_report()
+        return assess_cluster(report, self.instances.list_instances(report.managed))
+
     def observe_cluster(self) -> Situation:
         """Collect everything that ``etcd-resize status`` knows about the cluster."""
         with show_progress(self.console, "examining the cluster"):
-            return situations.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
+            return observation.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
 
     def explain_blocked_replacement(self, lost_members: str) -> str:
         """Return why a failed zone keeps these members from being replaced in place, or an empty string."""

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
-from urllib.parse import urlsplit
 from uuid import uuid4
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import (
     LEASES_AUTO,
@@ -22,34 +21,32 @@ from etcd_resize.model.recovery_preview import (
     RecoveryPreview,
     RecoverySource,
 )
+from etcd_resize.model.report import (
+    HealthReport,
+)
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, UNREACHABLE
+from etcd_resize.planning.assessment import (
+    Quorum,
+)
 from etcd_resize.planning.fencing import (
     check_recovery_can_leave_running,
     compute_min_voter_count,
     list_instances_to_fence,
 )
-from etcd_resize.planning.recovery import SurvivingMembers, is_unable_to_start, mark_unknown_if_unwritable
+from etcd_resize.planning.recovery import SurvivingMembers, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
     find_members_with_unknown_data,
-    get_last_effective_recovery,
     indicates_damaged_data,
     may_indicate_damaged_data,
 )
-from etcd_resize_cli.diagnosis import findings
-from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
-from etcd_resize_cli.diagnosis.report_problems import list_affected_members
+from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.revival import try_regain_quorum
 
-QUORUM_TIMEOUT_SECONDS = 180.0
-"""How long restarted members may take to elect a leader."""
-ELECTION_TIMEOUT_SECONDS = 30.0
-"""How long members that are already running may take to elect a leader."""
-BOOT_TIMEOUT_SECONDS = 120.0
-"""How long a restarted instance may take to respond."""
 NO_DATA_MESSAGE = (
     "no member has its data any more, and there is no snapshot since the last restore or repair. Choose one with"
     " etcd-resize snapshot --list, or a copy elsewhere, and run etcd-resize restore with it. Otherwise, run etcd-resize"
@@ -97,14 +94,12 @@ class Recovery:
         Try a restart of the members first, and otherwise continue from the newest available data. If that cannot be
         restored, offer the next source. The result is a comma-separated list of names, ``all``, or empty.
         """
-        if not health.get("recovering") and self._try_regain_quorum_by_restarting_members(health):
+        if not health.recovering and try_regain_quorum(self._operations):
             return ""
         self._operations.warn_of_outdated_role()
         while True:
             try:
-                return self._confirm_and_recover_from_best_source(
-                    is_unfinished=bool(health.get("recovering"))
-                )
+                return self._confirm_and_recover_from_best_source(is_unfinished=health.recovering)
             except _SourceFailedError as failure:
                 if any(source.label == failure.source.label for source in self._failed_sources):
                     raise
@@ -135,6 +130,8 @@ class Recovery:
                 if self._failed_sources
                 else "no majority of the members comes back."
             )
+            if self._operations.assess_cluster().quorum == Quorum.UNKNOWN:
+                headline += " Those that do not answer may still serve clients, and will be stopped."
             self._operations.print_and_confirm(
                 [
                     f"{self._name}: {headline}",
@@ -270,6 +267,11 @@ class Recovery:
 
         Members in a zone that has failed are left for the user to move.
         """
+        if (
+            lost_members != "all"
+        ):  # After a failed growth, the stored state has members that the stack does not.
+            wanted = list_stack_members(self._operations.stack.parameters)
+            lost_members = ", ".join(name for name in wanted if name in lost_members.split(", "))
         if lost_members and (obstacle := self._operations.explain_blocked_replacement(lost_members)):
             if lost_members == "all":
                 self._print_remaining_client_steps()
@@ -350,74 +352,6 @@ class Recovery:
 
     # --- Instances ---
 
-    def _try_regain_quorum_by_restarting_members(self, health: HealthReport) -> bool:
-        """Restart the members that do not respond, and return whether the cluster has a quorum again.
-
-        These members may have the newest data. Instances that an earlier recovery has left behind are not started,
-        because they would bring the old cluster back beside the current one.
-        """
-        operations = self._operations
-        left_behind = get_last_effective_recovery(operations.read_state()).abandoned_addresses
-        instances = [
-            instance
-            for instance in operations.instances.list_instances()
-            if instance.address not in left_behind
-        ]
-        responding = {
-            urlsplit(member["endpoint"]).hostname for member in health["members"] if member["version"]
-        }
-        if silent := [instance for instance in instances if instance.address not in responding]:
-            failed = self._restart_instances(silent)
-            instances = [instance for instance in instances if instance not in failed]
-            # A member that was down during a revocation accepts the revoked client until it has the list.
-            if list_affected_members(health, "revocation"):
-                operations.resend_revocation_list()
-        voters = len(health["members"]) or health["wanted"] - len(left_behind)
-        quorum_size = compute_quorum_size(voters)
-        return len(instances) >= quorum_size and self._wait_for_quorum(
-            instances, quorum_size, QUORUM_TIMEOUT_SECONDS if silent else ELECTION_TIMEOUT_SECONDS
-        )
-
-    def _wait_for_quorum(
-        self, instances: Collection[MemberInstance], quorum_size: int, timeout_seconds: float
-    ) -> bool:
-        """Wait until the members on these instances have a quorum, and return whether they do.
-
-        The wait ends early if the agents report that too many of the members cannot start.
-        """
-        operations, has_quorum = self._operations, False
-
-        def is_outcome_known() -> bool:
-            nonlocal has_quorum
-            if has_quorum := bool(operations.fetch_health_report().get("has_quorum")):
-                return True
-            statuses = operations.instances.read_statuses(instances)
-            failing = sorted(
-                instance.member for instance, status in statuses.items() if is_unable_to_start(status)
-            )
-            if len(instances) - len(failing) >= quorum_size:
-                return False
-            self._console.print(f"etcd cannot start on {', '.join(failing)}, so the quorum does not return.")
-            return True
-
-        operations.wait_until(is_outcome_known, timeout_seconds, "waiting for a quorum")
-        return has_quorum
-
-    def _restart_instances(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
-        """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""
-        control = self._operations.instances
-        self._console.print(
-            f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
-        )
-        failed = control.restart(instances)
-        booting = [instance for instance in instances if instance not in failed]
-        self._operations.wait_until(
-            lambda: all(status.state != UNREACHABLE for status in control.read_statuses(booting).values()),
-            BOOT_TIMEOUT_SECONDS,
-            "waiting for the instances to boot",
-        )
-        return failed
-
     def _stop_instances_that_cannot_take_part(
         self, excluded_members: Collection[str] = (), *, spare_healthy: bool = False
     ) -> list[MemberInstance]:
@@ -429,9 +363,9 @@ class Recovery:
         """
         control = self._operations.instances
         healthy_addresses = {
-            findings.get_member_address(member)
-            for member in (self._operations.fetch_health_report().get("members", ()) if spare_healthy else ())
-            if member["healthy"]
+            member.address
+            for member in (self._operations.fetch_health_report().members if spare_healthy else ())
+            if member.healthy
         }
         running = [
             instance
@@ -461,11 +395,7 @@ class Recovery:
         earlier = list_instances_to_fence(state)
         if names := {instance.id: instance.member for instance in unstopped if instance.id not in earlier}:
             health, size = operations.fetch_health_report(), int(operations.stack.parameters["ClusterSize"])
-            voters = (
-                0
-                if health.get("recovering")
-                else sum(not member["learner"] for member in health.get("members", ()))
-            )
+            voters = 0 if health.recovering else sum(not member.learner for member in health.members)
             old_size = min(voters or compute_min_voter_count(state), size)
             try:
                 self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon))

@@ -12,23 +12,33 @@ Each stage prints what it will do, and asks for confirmation before it changes a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize.model.report import (
+    HealthReport,
+)
+from etcd_resize.planning.assessment import (
+    Quorum,
+    assess_cluster,
+    join_names,
+)
+from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
-from etcd_resize_cli.diagnosis import findings, slow_members, summary
-from etcd_resize_cli.diagnosis.findings import Situation
-from etcd_resize_cli.diagnosis.report_problems import list_affected_members
+from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters
+from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
+from etcd_resize_cli.diagnosis.situation import Situation, list_stack_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.revival import list_abandoned_addresses
 from etcd_resize_cli.repair.state_repair import Repair
 
 
@@ -43,8 +53,8 @@ class RepairOutcome:
     @property
     def is_complete(self) -> bool:
         """Return whether the cluster is healthy, and every revocation has taken effect."""
-        report = self.situation.report if self.situation else {}
-        return summary.is_cluster_healthy(report) and not list_affected_members(report, "revocation")
+        situation = self.situation
+        return bool(situation and situation.is_healthy and not situation.report.select_problems("revocation"))
 
 
 class RepairWorkflow:
@@ -82,7 +92,7 @@ class RepairWorkflow:
             ]
         )
         health = operations.fetch_health_report()
-        if is_recovering := summary.needs_recovery(health):
+        if is_recovering := _needs_recovery(health):
             recovery = Recovery(operations, leases=self._leases, give_up=self._give_up, abandon=self._abandon)
             recovery.replace_lost_members(
                 recovery.recover_quorum(health)
@@ -100,14 +110,43 @@ class RepairWorkflow:
             situation = operations.observe_cluster()
         return RepairOutcome(situation, self._has_acted or has_recreated_image_parameter or is_recovering)
 
+    def describe_next_steps(self) -> Iterator[str]:
+        """Yield the lines of ``--dry-run``, as far as the steps can be known without changing anything."""
+        operations = self._operations
+        self._check_given_up_members_exist()
+        inventory = operations.take_inventory()
+        if parameter := inventory.deleted_image_parameter:
+            yield f"- {parameter.problem}"
+        if not (prerequisites := _describe_resource_repairs(inventory)):
+            diagnosis = operations.diagnose_stored_state()
+            prerequisites = _describe_repairs(diagnosis.repairs, diagnosis.permanent_loss)
+        if prerequisites:
+            yield from prerequisites
+            yield "Any further steps depend on the result."
+            return
+        situation = operations.observe_cluster()
+        yield from _describe_repairs(
+            [*self._plan_cluster_repairs(situation), *operations.plan_certificate_renewal_retry()]
+        )
+        if situation.report.recovering:
+            yield "- finish the interrupted repair or restore"
+        elif _needs_recovery(situation.report):
+            done = list_abandoned_addresses(operations)
+            while batch := plan_revival(situation.assessment, done):
+                condition = (
+                    " after a confirmation, because it may still serve clients" if batch.warning else ""
+                )
+                yield f"- restart {join_names(batch.members)}{condition}"
+                done |= {member.address for member in batch.members}
+            yield "- if the quorum does not return, find the newest data, and ask before rebuilding the cluster from it"
+        if operations.stack.status == ROLLBACK_FAILED_STATUS:
+            yield "- continue the rollback of the last update"
+
     def _check_given_up_members_exist(self) -> None:
         """Raise CommandError if ``--give-up`` names something that is not a member of the stack."""
         if not self._give_up:
             return
-        stack = self._operations.stack
-        names = [
-            f"{stack.cluster_name}-{number}" for number in range(1, int(stack.parameters["ClusterSize"]) + 1)
-        ]
+        names = list_stack_members(self._operations.stack.parameters)
         existing = {*names, *(instance.member for instance in self._operations.instances.list_instances())}
         if unknown := sorted({*self._give_up} - existing):
             raise CommandError(f"there is no member {', '.join(unknown)}: the members are {', '.join(names)}")
@@ -122,10 +161,7 @@ class RepairWorkflow:
             return
         if permanent := [damage for damage in inventory.damages if not damage.problem.command]:
             raise CommandError(str(permanent[0].problem), "missing")
-        lines = [f"- {damage.problem}" for damage in inventory.damages]
-        if inventory.missing:
-            lines.append(f"- create {format_resource_list(inventory.missing)} again")
-        self._operations.print_and_confirm(lines)
+        self._operations.print_and_confirm(_describe_resource_repairs(inventory))
         self._has_acted = True
         for fix in filter(None, (damage.fix for damage in inventory.damages)):
             try:
@@ -149,18 +185,13 @@ class RepairWorkflow:
             for resource in inventory.missing
             if resource.is_member_stack
         }
-        situation = self._operations.observe_cluster() if deleted else Situation({})
-        if not situation.report.get("has_quorum"):
+        situation = self._operations.observe_cluster() if deleted else Situation(HealthReport())
+        if not situation.report.has_quorum:
             return ""
-        if problem := next(findings.diagnose_hidden_voters(situation), None):
+        if problem := next(check_hidden_voters(situation), None):
             raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
-        blocking = {
-            member["name"]
-            for member in slow_members.find_members_that_block_joins(situation.report)
-            if situation.is_own_member(member)
-        }
-        removed = list_affected_members(situation.report, "stray")
-        names = ", ".join(sorted({*blocking, *removed} - {"", *deleted}))
+        blocking = {member.name for member in find_members_that_block_joins(situation) if member.is_wanted}
+        names = ", ".join(sorted(blocking - deleted))
         if names:
             self._operations.print_and_confirm(
                 [f"- replace {names}, because no member can join beside an unhealthy one"]
@@ -174,12 +205,25 @@ class RepairWorkflow:
 
     def _confirm_and_perform(self, repairs: Sequence[Repair], warning: str = "") -> None:
         """Print the repairs and the warning, ask once for all of them, and perform them in order."""
-        lines = [*(f"- {repair.description}" for repair in repairs), *filter(None, [warning])]
         if repairs:
-            self._operations.print_and_confirm(lines)
+            self._operations.print_and_confirm(_describe_repairs(repairs, warning))
             self._has_acted = True
         elif warning:
             self._operations.console.print(warning)
         for repair in repairs:
             with show_progress(self._operations.console, repair.description):
                 repair.perform()
+
+
+def _needs_recovery(report: HealthReport) -> bool:
+    """Return whether the quorum is lost or unknown, or an earlier recovery has not finished."""
+    return report.recovering or (bool(report.state) and assess_cluster(report).quorum != Quorum.PRESENT)
+
+
+def _describe_repairs(repairs: Sequence[Repair], warning: str = "") -> list[str]:
+    return [*(f"- {repair.description}" for repair in repairs), *filter(None, [warning])]
+
+
+def _describe_resource_repairs(inventory: Inventory) -> list[str]:
+    creation = [f"- create {format_resource_list(inventory.missing)} again"] if inventory.missing else []
+    return [*(f"- {damage.problem}" for damage in inventory.damages), *creation]

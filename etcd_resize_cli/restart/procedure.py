@@ -8,18 +8,22 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.errors import Problem
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.assessment import (
+    AssessedMember,
+    assess_cluster,
+    join_names,
+)
+from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud import instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
-from etcd_resize_cli.diagnosis import members, summary
-from etcd_resize_cli.diagnosis.findings import HealthReport
-from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
-from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
 
 HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance."""
@@ -35,32 +39,33 @@ def restart_members(
     ``user_data`` replaces the UserData of the instances. Raise CommandError if a restart is refused, if a member
     does not become healthy, or if revoked certificates still work afterwards.
     """
-    pending = {name: members.get_instance_id(account, stack, name) for name in names}
-    reconnect_timeout, awaited = 0.0, list[str]()
+    pending, reconnect_timeout, awaited = [*dict.fromkeys(names)], 0.0, list[AssessedMember]()
     while pending:
-        batch, report = _wait_for_next_batch(account, stack, [*pending], reconnect_timeout)
+        batch, report = _wait_for_next_batch(account, stack, pending, reconnect_timeout)
         awaited += batch.members
+        pending = [name for name in pending if all(member.name != name for member in batch.members)]
         console.print(
-            f"Restarting {', '.join(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
+            f"Restarting {join_names(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
         )
-        _announce_restarts(account, stack, report, batch.members, console)
+        _announce_restarts(account, stack, batch.members, console)
         with console.status("restarting"):
-            instances = {name: pending.pop(name) for name in batch.members}
-            _restart_instances(account, instances.values(), user_data)
+            _restart_instances(
+                account, [member.instance.id for member in batch.members if member.instance], user_data
+            )
             is_healthy = _wait_until_healthy(account, stack, awaited)
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
                 _send_revocation_list(account, stack, console)
-        label = ", ".join(awaited)
+        label = join_names(awaited)
         if is_healthy:
             console.print(f"{label}: healthy.")
             awaited.clear()
-        elif pending and not report.get("members"):
+        elif pending and not report.has_quorum:
             console.print(f"{label}: not seen healthy yet. A quorum may need the next member, too.")
         else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
         reconnect_timeout = RECONNECT_TIMEOUT_SECONDS
-    if _list_revocation_problems(report):
+    if report.select_problems("revocation"):
         _check_revocation_list_delivered(fetch_health_report(account, stack), console)
 
 
@@ -71,37 +76,34 @@ def _wait_for_next_batch(
 
     Raise CommandError if the restart is refused. A refusal that may be transient is retried until the timeout.
     """
-    report: HealthReport = {}
-    stopped: list[str] = []
+    assessment = assess_cluster(HealthReport())
 
     def is_decision_final() -> bool:
-        nonlocal report, stopped
+        nonlocal assessment
         report = fetch_health_report(account, stack)
-        stopped = [] if report.get("members") else _list_stopped_members(account, stack)
-        decision = plan_next_restart(report, names, stopped)
+        listed = members.list_instances(account, stack, managed=report.managed)
+        assessment = assess_cluster(report, listed, list_stack_members(stack.parameters))
+        for name in names:
+            count = sum(instance.member == name and not instance.is_terminated for instance in listed)
+            if not count:
+                raise CommandError(f"{name} has no instance: run etcd-resize status")
+            if count > 1 and stack.is_changing:
+                raise CommandError(f"{name} is being replaced now: wait until that has finished")
+        decision = plan_next_restart(assessment, names)
         return isinstance(decision, RestartBatch) or not decision.may_be_transient
 
     poll_until(is_decision_final, timeout_seconds)
-    decision = plan_next_restart(report, names, stopped)
+    decision = plan_next_restart(assessment, names)
     if isinstance(decision, RestartRefusal):
         raise CommandError(decision.reason)
-    return decision, report
-
-
-def _list_stopped_members(account: Account, stack: Stack) -> list[str]:
-    """Return the names of the members that have no running instance."""
-    instances = members.list_instances(account, stack)
-    running = {instance.member for instance in instances if instance.state == "running"}
-    return [instance.member for instance in instances if instance.member not in running]
+    return decision, assessment.report
 
 
 def _announce_restarts(
-    account: Account, stack: Stack, report: HealthReport, names: Collection[str], console: Console
+    account: Account, stack: Stack, restarting: Collection[AssessedMember], console: Console
 ) -> None:
     """Keep the health check from counting the restarts of healthy members. The others have dropped out already."""
-    member_ids = [
-        member["id"] for member in report.get("members", ()) if member["name"] in names and member["healthy"]
-    ]
+    member_ids = [member.id for member in restarting if member.is_serving]
     if member_ids and not try_record_planned_restarts(account, stack, member_ids):
         console.print(
             "The restart could not be recorded in the stack's bucket, so it counts towards UnstableMembersAlarm."
@@ -119,30 +121,26 @@ def _restart_instances(account: Account, instances: Collection[str], user_data: 
         restart.result()
 
 
-def _wait_until_healthy(account: Account, stack: Stack, names: Collection[str]) -> bool:
-    """Wait for the named members, and return whether they become healthy before the timeout."""
+def _wait_until_healthy(account: Account, stack: Stack, awaited: Collection[AssessedMember]) -> bool:
+    """Wait for these members, and return whether they become healthy before the timeout."""
 
     def are_members_healthy() -> bool:
-        report = fetch_health_report(account, stack)
-        return all(summary.is_member_healthy(report, name) for name in names)
+        healthy = {member.address for member in fetch_health_report(account, stack).members if member.healthy}
+        return all(member.address in healthy for member in awaited)
 
     return poll_until(are_members_healthy, HEALTH_TIMEOUT_SECONDS)
 
 
-def _list_revocation_problems(report: HealthReport) -> list[Problem]:
-    """Return the problems which say that the revocation list has not arrived everywhere."""
-    problems = parse_report_problems(report, "problems", "warnings") if "state" in report else []
-    return [problem for problem in problems if problem.kind == "revocation"]
-
-
-def _may_lack_revocation_list(stack: Stack, report: HealthReport, names: Sequence[str]) -> bool:
+def _may_lack_revocation_list(
+    stack: Stack, report: HealthReport, restarted: Collection[AssessedMember]
+) -> bool:
     """Return whether one of these members may have missed a revocation, judging by the report before its restart.
 
     The report shows only the missed revocations of clients. A member that was down may also have missed the
     revocation of a member that has left.
     """
-    was_down = not all(summary.is_member_healthy(report, name) for name in names)
-    return stack.parameters.get("Tls") != "off" and (was_down or bool(_list_revocation_problems(report)))
+    was_down = not all(member.is_serving for member in restarted)
+    return stack.parameters.get("Tls") != "off" and (was_down or bool(report.select_problems("revocation")))
 
 
 def _send_revocation_list(account: Account, stack: Stack, console: Console) -> None:
@@ -163,8 +161,8 @@ def _check_revocation_list_delivered(report: HealthReport, console: Console) -> 
 
     While other members are down, they cannot have the list, so the problem is only printed.
     """
-    if not (text := "\n".join(map(str, _list_revocation_problems(report)))):
+    if not (text := "\n".join(map(str, report.select_problems("revocation")))):
         return
-    if not summary.list_unhealthy_voters(report):
+    if not assess_cluster(report).unhealthy_voters:
         raise CommandError(text, "revocation")
     console.print(text)

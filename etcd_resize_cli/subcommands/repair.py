@@ -15,6 +15,7 @@ from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     summary,
 )
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from etcd_resize_cli.subcommands.options import (
@@ -35,6 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="MEMBERS",
         help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
     )
+    parser.add_argument("--dry-run", action="store_true", help="only print the next steps")
     add_recovery_options(parser)
     add_yes_option(parser)
 
@@ -48,16 +50,21 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if stack.status != ROLLBACK_FAILED_STATUS:
         require_updatable(stack)
     operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
-    outcome = RepairWorkflow(
+    workflow = RepairWorkflow(
         operations,
         leases=arguments.leases or LEASES_AUTO,
         give_up=arguments.give_up,
         abandon=arguments.abandon,
-    ).run()
+    )
+    if arguments.dry_run:
+        steps = [*workflow.describe_next_steps()] or [f"{name}: repair has nothing to do."]
+        print(*steps, "This was a dry run: nothing has changed.", sep="\n")
+        return 0
+    outcome = workflow.run()
     if outcome.situation is None:
         return 1
     if outcome.is_complete and not outcome.has_acted:
         print(f"{name}: there is nothing to repair.")
-    print(summary.format_health_headline(name, outcome.situation.report))
+    print(summary.format_health_headline(name, outcome.situation, diagnose_problems(outcome.situation)))
     print_problems_and_advice(account, name, outcome.situation, arguments)
     return 0 if outcome.is_complete else 1

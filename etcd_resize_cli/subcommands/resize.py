@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from contextlib import suppress
 
+from etcd_resize.planning.assessment import assess_cluster
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import (
@@ -15,7 +16,7 @@ from etcd_resize_cli.cloud.stacks import (
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
-    situations,
+    observation,
     summary,
 )
 from etcd_resize_cli.errors import CommandError
@@ -63,12 +64,14 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
     down: list[str] = []
 
     def are_all_voters_healthy() -> bool:
-        down[:] = summary.list_unhealthy_voters(fetch_health_report(account, stack))
+        down[:] = [
+            voter.name for voter in assess_cluster(fetch_health_report(account, stack)).unhealthy_voters
+        ]
         return not down
 
     # The update can proceed without a health report.
     with suppress(CommandError), create_console().status("checking the members"):
-        poll_until(are_all_voters_healthy, situations.WARM_UP_SECONDS)
+        poll_until(are_all_voters_healthy, observation.WARM_UP_SECONDS)
     if down:
         raise CommandError(
             f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import json
+import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.report import HEALTHY
 from etcd_resize_cli.cloud import config_folder, stacks
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import (
+    Stack,
     get_cluster_stack,
 )
 from etcd_resize_cli.deployment import (
@@ -18,19 +24,30 @@ from etcd_resize_cli.deployment import (
 )
 from etcd_resize_cli.diagnosis import (
     findings,
+    observation,
     prefixes,
-    situations,
     summary,
 )
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
-from etcd_resize_cli.diagnosis.findings import Situation
-from etcd_resize_cli.diagnosis.zones.findings import format_with_command
-from etcd_resize_cli.errors import format_global_options
+from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.errors import CommandError, format_global_options
+
+WAIT_INTERVAL_SECONDS = 5.0
+MAX_WAIT_SECONDS = 86400
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize status``."""
     parser.add_argument("--json", action="store_true", help="print the health report as JSON")
+    parser.add_argument(
+        "--wait",
+        type=_parse_seconds,
+        default=0,
+        metavar="SECONDS",
+        help="wait up to this long until the cluster is healthy, and no update is running",
+    )
     parser.add_argument(
         "--parameters", action="store_true", help="print the parameters that differ from their defaults"
     )
@@ -41,11 +58,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def _parse_seconds(text: str) -> int:
+    if not (text.isdecimal() and int(text) <= MAX_WAIT_SECONDS):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number from 0 to {MAX_WAIT_SECONDS}")
+    return int(text)
+
+
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the cluster's health, its members and the command to run next. Return 1 unless it is healthy.
 
     The options ``--json``, ``--parameters`` and ``--by-prefix`` print other views instead.
     """
+    if arguments.wait and (arguments.parameters or arguments.by_prefix):
+        raise CommandError("--wait cannot be combined with --parameters or --by-prefix")
     if arguments.parameters:
         changed = release_template.list_non_default_parameters(
             get_cluster_stack(account, name).parameters, ()
@@ -57,19 +82,15 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if arguments.by_prefix:
         prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
         return 0
+    stack, situation, failures = _observe_until_healthy(account, name, arguments)
     if arguments.json:
-        health = situations.fetch_json_status_report(account, get_cluster_stack(account, name))
-        print(json.dumps(health, indent=2))
-        return 0 if summary.is_cluster_healthy(health) else 1
-    stack = stacks.get_stack(account, name)
-    with ThreadPoolExecutor() as pool:
-        type_check = pool.submit(stacks.require_cluster_stack, account, stack)
-        try:
-            situation, failures = situations.observe_stack(account, stack)
-        finally:
-            type_check.result()  # If the stack is not a cluster, that explains any other error.
+        if situation.report_error and not (situation.report.text or situation.resource_problems):
+            raise CommandError(str(situation.report_error))
+        document = build_status_document(name, situation)
+        print(json.dumps(document, indent=2))
+        return 0 if document.get("state") == HEALTHY and _has_settled(situation, arguments) else 1
     print(
-        summary.format_health_headline(name, situation.report)
+        summary.format_health_headline(name, situation, diagnose_problems(situation))
         if stack.has_cluster
         else f"{name} has no cluster now."
     )
@@ -85,26 +106,59 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         )
         for text in filter(None, (*notes, summary.format_outdated_members_notice(stack.outputs))):
             print(f"\n{text}")
-    return print_problems_and_advice(account, name, situation, arguments)
+    print_problems_and_advice(account, name, situation, arguments)
+    return 0 if _has_settled(situation, arguments) else 1
+
+
+def _has_settled(situation: Situation, arguments: argparse.Namespace) -> bool:
+    """Return whether the cluster is healthy. With ``--wait``, an update of the stack must have ended, too."""
+    return situation.is_healthy and not (arguments.wait and situation.is_changing)
+
+
+def _observe_until_healthy(
+    account: Account, name: str, arguments: argparse.Namespace
+) -> tuple[Stack, Situation, list[StackFailure]]:
+    """Observe the stack, repeat that for up to ``--wait`` seconds until it is healthy, and return the last result."""
+    deadline, last_headline = time.monotonic() + arguments.wait, ""
+    while True:
+        stack = stacks.get_stack(account, name)
+        with ThreadPoolExecutor() as pool:
+            type_check = pool.submit(stacks.require_cluster_stack, account, stack)
+            try:
+                situation, failures = observation.observe_stack(account, stack, for_scripts=arguments.json)
+            finally:
+                type_check.result()  # If the stack is not a cluster, that explains any other error.
+        seconds_left = deadline - time.monotonic()
+        if (
+            _has_settled(situation, arguments)
+            or seconds_left <= 0
+            or not (stack.has_cluster or stack.is_changing)
+        ):
+            return stack, dataclasses.replace(situation, options=format_global_options(arguments)), failures
+        headline = summary.format_health_headline(name, situation, diagnose_problems(situation))
+        if headline != last_headline:
+            print(
+                f"Waiting for up to {seconds_left:.0f} s more ({stack.status}). {headline}", file=sys.stderr
+            )
+        last_headline = headline
+        time.sleep(min(WAIT_INTERVAL_SECONDS, seconds_left))
 
 
 def print_problems_and_advice(
     account: Account, name: str, situation: Situation, arguments: argparse.Namespace
-) -> int:
-    """Print the cluster's problems and the command to run next. Return 0 if the cluster is healthy, or else 1.
+) -> None:
+    """Print the cluster's problems and the command to run next.
 
     If the suggested command was run recently and did not help, print its outcome instead of suggesting it again.
     """
-    problems = findings.diagnose_problems(situation)
+    problems = diagnose_problems(dataclasses.replace(situation, options=format_global_options(arguments)))
     for problem in problems:
         print(f"\n{problem}")
-    if warning := situation.layout_warning:
-        fix = findings.choose_next_command([warning], format_global_options(arguments))
-        print(f"\nWarning: {format_with_command(warning, fix)}")
     if failed_attempt := CommandHistory(
         config_folder.get_config_folder(account, name)
     ).record_problems_and_describe_failed_fix(problems):
         print(f"\n{failed_attempt}")
     elif command := findings.choose_next_command(problems, format_global_options(arguments)):
         print(f"\nNext: {command}")
-    return 0 if summary.is_cluster_healthy(situation.report) else 1
+    elif obstacle := next((problem.obstacle for problem in problems if problem.obstacle), ""):
+        print(f"\nNo command can help yet: {obstacle}.")

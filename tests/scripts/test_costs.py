@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.report import HEALTHY
+from etcd_resize.model.report import HEALTHY
 from etcd_resize_cli.deployment import costs as model
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT

@@ -15,7 +15,9 @@ from typing import Any
 from etcd_resize.errors import Problem
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
-from etcd_resize.maintenance.report import HealthReport, build_metrics, serialize_report
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.maintenance.report.metrics import build_metrics
+from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
@@ -41,7 +43,7 @@ class MonitoredStack(FakeStack):
 
     def build_health_report(
         self, limit: float | None = None, check_limit: float | None = None
-    ) -> HealthReport:
+    ) -> HealthCheck:
         report = check_cluster_health(self.stack(), limit, check_limit)
         assert report
         return report

@@ -143,7 +143,21 @@ class FakeCluster:
                 self.versions[member.id] = version
 
     def is_serving(self, member: Member) -> bool:
-        return member.started and member.id not in self.down and (member.is_learner or self.has_quorum)
+        is_running = member.started and member.id not in self.down
+        return is_running and (
+            member.is_learner or (self.has_quorum and self.are_connected(self._find_leader(), member.id))
+        )
+
+    def are_connected(self, first: int, second: int) -> bool:
+        return not {(first, second), (second, first)} & self.broken_links
+
+    def _find_leader(self) -> int:
+        """Return the ID of a voter that reaches a majority, preferably the current leader, or 0 if there is none."""
+        running, needed = [voter.id for voter in self.running_voters], compute_quorum_size(len(self.voters))
+        for candidate in sorted(running, key=lambda voter: voter != self.leader):
+            if sum(self.are_connected(candidate, voter) for voter in running) >= needed:
+                return candidate
+        return 0
 
     def get_health(self, member: Member) -> Health:
         if member.id in self.hidden:
@@ -171,10 +185,7 @@ class FakeCluster:
 
     @property
     def has_quorum(self) -> bool:
-        return (
-            len(self.running_voters) >= compute_quorum_size(len(self.voters))
-            and self.clock.now >= self.elects_at
-        )
+        return bool(self._find_leader()) and self.clock.now >= self.elects_at
 
     def check_free_space(self) -> None:
         """Raise Refused if the database is full and cannot accept a write."""
@@ -182,9 +193,9 @@ class FakeCluster:
             raise Refused("database space exceeded", remedy="")
 
     def elect_leader(self) -> None:
-        """Elect a new leader if the current one is down and there is a quorum."""
-        if self.has_quorum and self.leader not in {member.id for member in self.running_voters}:
-            self.leader = self.running_voters[0].id
+        """Elect a new leader if the current one no longer reaches a majority, and another member does."""
+        if self.has_quorum:
+            self.leader = self._find_leader()
 
 
 @dataclass

@@ -21,9 +21,11 @@ from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import TERMINATED, UNKNOWN, InstanceStatus
 from etcd_resize.planning.recovery import parse_snapshot_time
@@ -32,7 +34,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.operations import StackOperations
@@ -311,7 +313,7 @@ class SimulatedStack(FakeStack):
         if name == "health":
             report = check_cluster_health(self.stack(), read_only=True)
             assert report
-            return {"text": [], **serialize_report(report)}
+            return serialize_report(report)
         if name == "upkeep":
             return run_maintenance_action(self.stack(), event, self.budget)
         if event == RENEW_CERTIFICATES_EVENT:
@@ -325,8 +327,13 @@ class SimulatedInstanceControl(InstanceControl):
     def __init__(self, world: SimulatedStack) -> None:
         self._world = world
 
-    def list_instances(self) -> list[MemberInstance]:
-        return [
+    def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
+        terminated = [
+            MemberInstance(member.name, member.address, member.instance, TERMINATED)
+            for member in managed
+            if member.instance not in self._world.hosts
+        ]
+        return terminated + [
             MemberInstance(
                 host.name,
                 host.machine.identity.address,
@@ -347,6 +354,7 @@ class SimulatedInstanceControl(InstanceControl):
         return {instance: statuses[identity] for instance, identity in identities.items()}
 
     def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        self.stop(instances)
         return self._set_power(instances, is_powered=True)
 
     def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
@@ -405,15 +413,10 @@ class SimulatedOperations(StackOperations):
 
     def observe_cluster(self) -> Situation:
         report = self.fetch_health_report()
-        terminated = [
-            MemberInstance(managed.name, managed.identity.address, managed.instance, TERMINATED)
-            for managed in self._world.state.members
-            if managed.instance not in self._world.hosts
-        ]
         problems = self.take_inventory().list_problems(self.stack.status)
         return Situation(
-            {**report, "state": "degraded"} if problems and report["state"] == "healthy" else report,
-            [*self.instances.list_instances(), *terminated],
+            report,
+            self.instances.list_instances(report.managed),
             parameters=self.stack.parameters,
             resource_problems=problems,
             failed_zones=[FAILED_ZONE],
@@ -451,6 +454,8 @@ class SimulatedOperations(StackOperations):
         """Update the stack as CloudFormation would. An update with a new member stack needs a quorum."""
         world = self._world
         world.before_side_effect()
+        if unknown := {*lost_members.split(", ")} - {"", "all", *map(get_entry_name, world.member_entries)}:
+            raise CommandError(f"there is no member {', '.join(sorted(unknown))}")
         postponed = [
             resource
             for resource in world.deleted_resources

@@ -11,23 +11,18 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import (
+    HealthReport,
+)
 from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
 from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure
 from etcd_resize_cli.cloud.stack_failures import StackFailure
-from etcd_resize_cli.diagnosis.findings import (
-    OWN_MEMBER_NAME_PATTERN,
-    STOPPED_STATES,
-    TERMINATED_STATES,
-    HealthReport,
-    MemberInstance,
-    Situation,
-    find_orphaned_instances,
-    get_member_address,
-)
-from etcd_resize_cli.diagnosis.member_causes import find_type_with_twice_the_memory
-from etcd_resize_cli.diagnosis.report_problems import list_affected_members
-from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone, parse_member_number
+from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type
+from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
 
 MIN_REDUNDANT_SIZE = 3
 """A smaller cluster survives the loss of no member, whatever its zones are."""
@@ -71,21 +66,10 @@ class ZoneObservations:
 
 def list_members_that_are_down(situation: Situation) -> list[str]:
     """Return the names of the stack's members that are unhealthy, stopped, or no longer in the cluster."""
-    healthy = {get_member_address(member) for member in situation.members if member["healthy"]}
-    healthy -= {
-        instance.address
-        for instance in situation.instances
-        if instance.state in STOPPED_STATES | TERMINATED_STATES
-    }
-    names = {
-        managed["name"]
-        for managed in situation.report.get("managed", ())
-        if managed["address"] not in healthy
-    }
-    names |= {*list_affected_members(situation.report, "stray")}
-    size = int(situation.parameters.get("ClusterSize", 0))
+    members = situation.assessment.members if situation.report.state else ()
     return sorted(
-        name for name in names if OWN_MEMBER_NAME_PATTERN.search(name) and parse_member_number(name) <= size
+        {member.name for member in members if member.is_own and not member.is_serving}
+        & {*situation.stack_members}
     )
 
 
@@ -108,7 +92,7 @@ def _find_power_failures(observed: ZoneObservations) -> Iterator[ZoneFailure]:
     situation = observed.situation
     down, refused_to_healing = (
         list_members_that_are_down(situation),
-        list_affected_members(situation.report, "capacity"),
+        situation.report.list_affected_members("capacity"),
     )
     for instance in situation.instances:
         if instance.member not in down:
@@ -172,7 +156,7 @@ def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
     if stranded := [member for member in down if observed.get_zone(member) in failures]:
         causes = [failures[zone] for zone in dict.fromkeys(map(observed.get_zone, stranded))]
         text = ". ".join(cause.text for cause in causes)
-        if situation.report.get("has_quorum"):
+        if situation.report.has_quorum:
             return [_suggest_move(observed, text, stranded, down)]
         remedy = (
             "to keep its data, give a stopped instance another type with aws ec2 modify-instance-attribute"
@@ -251,8 +235,7 @@ def format_move_command(
 
 def _suggest_instance_type(situation: Situation) -> str:
     """Return the next larger instance type as ``InstanceType=TYPE``, or an empty string. It fits the same image."""
-    larger_type = find_type_with_twice_the_memory(situation.parameters.get("InstanceType", ""))
-    return f"InstanceType={larger_type}" if larger_type else ""
+    return "".join(suggest_larger_instance_type(situation.parameters))
 
 
 def diagnose_stranded_orphans(situation: Situation, failed_zones: Collection[str]) -> list[Problem]:
@@ -279,19 +262,10 @@ def diagnose_hanging_cleanup(terminating: Iterable[MemberInstance]) -> list[Prob
     return [Problem("zone", text, remedy)] if names else []
 
 
-def format_with_command(problem: Problem, command: str) -> str:
-    """Format a problem together with its command, for a place where no line ``Next:`` follows."""
-    return f"{problem}. Run: {command}" if command else str(problem)
-
-
 def get_voter_zones(report: HealthReport, instances: Iterable[MemberInstance]) -> list[str]:
     """Return the zone of each voting member. An entry is empty if the stack has no instance for that member."""
     zones = {instance.address: instance.zone for instance in instances}
-    return [
-        zones.get(get_member_address(member), "")
-        for member in report.get("members", ())
-        if not member["learner"]
-    ]
+    return [zones.get(member.address, "") for member in report.members if not member.learner]
 
 
 def has_critical_zone(zones: Collection[str]) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.specs import FAILED_ZONE_STATES
 from etcd_resize_cli.cloud import networks, power_failures
 from etcd_resize_cli.cloud.account import Account
@@ -19,17 +20,10 @@ from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_i
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import (
-    HealthReport,
-    MemberInstance,
-    Situation,
-    diagnose_unfenced_instances,
-    find_orphaned_instances,
-    get_member_address,
-)
+from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import findings
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet
-from etcd_resize_cli.errors import CommandError
 
 
 def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str] | None = None) -> Layout:
@@ -161,50 +155,9 @@ def add_zone_findings(
     )
 
 
-def try_fetch_instances_and_layout(
-    account: Account, stack: Stack
-) -> tuple[list[MemberInstance], Layout | None]:
-    """Return the stack's instances and the result of ``prefetch_layout``. Both are empty if EC2 refuses."""
-    with suppress(BotoCoreError, ClientError, CommandError):
-        instances = members.list_instances(account, stack)
-        return instances, prefetch_layout(account, stack, instances)
-    return [], None
-
-
-def add_zones_to_json_report(
-    account: Account,
-    stack: Stack,
-    report: HealthReport,
-    instances: Collection[MemberInstance],
-    layout: Layout | None,
-) -> dict[str, Any]:
-    """Return the health report with the zone of each member, and with the findings about zones among its warnings.
-
-    A zone that is unknown is None.
-    """
-    if "members" not in report:
-        return {**report}
-    zones = {instance.address: instance.zone for instance in instances}
-    located = [
-        {**member, "zone": zones.get(get_member_address(member)) or None} for member in report["members"]
-    ]
-    situation = add_zone_findings(
-        account, stack, Situation(report, instances, stack.status, stack.parameters), layout
-    )
-    problems = filter(
-        None, (*diagnose_unfenced_instances(situation), *situation.zone_problems, situation.layout_warning)
-    )
-    texts = [findings.format_with_command(problem, problem.command) for problem in problems]
-    return {
-        **report,
-        "members": located,
-        **{name: [*report.get(name, ()), *texts] for name in ("text", "warnings")},
-    }
-
-
 def _list_terminating_instances(account: Account, stack: Stack, situation: Situation) -> list[MemberInstance]:
     """Return the stack's instances that are shutting down, and that no member of the cluster runs on."""
-    addresses = {get_member_address(member) for member in situation.members}
+    addresses = {member.address for member in situation.report.members}
     return [
         instance
         for instance in members.list_terminating_instances(account, stack)

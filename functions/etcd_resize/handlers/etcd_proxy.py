@@ -21,7 +21,7 @@ from operator import attrgetter
 from typing import Any
 
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
+from etcd_resize.errors import REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
 from etcd_resize.etcd import key_values
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
@@ -36,15 +36,19 @@ from etcd_resize.model.membership import (
     Member,
     User,
     VoterCheck,
-    compute_quorum_size,
     format_hex_id,
 )
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.assessment import assess_view
 from etcd_resize.planning.links import SILENCE_SECONDS, mark_silent_peers
 from etcd_resize.planning.rules import can_drain_member
+from etcd_resize.planning.safety import (
+    judge_promotion,
+    judge_removal,
+)
 
 SnapshotUploader = Callable[..., str]
 """The type of ``SnapshotStore.upload_snapshot``, which returns a URI."""
@@ -460,20 +464,9 @@ def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Memb
 
     etcd's own check is not enough, because etcd reports a hanging member as connected for five seconds.
     """
-    voters = [
-        voter
-        for voter in view.members
-        if (voter.id == member.id and action == "promote") or not voter.is_learner
-    ]
-    if action == "remove":
-        voters = [voter for voter in voters if voter.id != member.id]
-    healthy_count = sum(voter.health.serving for voter in voters)
-    if healthy_count < compute_quorum_size(len(voters)):
-        raise Retryable(
-            f"cannot {action} {member.label}: the cluster would have no quorum,"
-            f" as {healthy_count} of {len(voters)} voting members would answer",
-            f"run {REPAIR_COMMAND}",
-        )
+    assessment, judge = assess_view(view), judge_promotion if action == "promote" else judge_removal
+    if (verdict := judge(assessment, assessment.select(member))).is_unsafe:
+        raise Retryable(f"cannot {action} a member: {verdict.reason}", verdict.remedy)
 
 
 _MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})

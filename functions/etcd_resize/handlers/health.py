@@ -28,22 +28,15 @@ from etcd_resize.etcd import releases
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.observation import add_history, observe_members
-from etcd_resize.maintenance.report import (
-    HEALTHY,
-    MAX_CHECK_AGE_HOURS,
-    HealthReport,
-    Metric,
-    Observations,
-    build_metrics,
-    build_report,
-    compute_max_snapshot_age,
-    format_report_lines,
-    select_metrics_needed_by_alarms,
-    serialize_report,
-)
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
+from etcd_resize.maintenance.report.results import HealthCheck, Observations
+from etcd_resize.maintenance.report.verdict import build_report
+from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.records import SnapshotCheckResult
+from etcd_resize.model.report import HEALTHY
 
 
 def check_cluster_health(
@@ -54,7 +47,7 @@ def check_cluster_health(
     read_only: bool = False,
     on_demand: bool = False,
     check_memory_mb: int = 0,
-) -> HealthReport | None:
+) -> HealthCheck | None:
     """Test the stack's etcd cluster, and return a health report, or None if its creation has not finished.
 
     ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the
@@ -218,7 +211,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         )
         for member, member_metrics in groupby(metrics_to_send, key=lambda metric: metric.member):
             _emit_metrics(stack.name, member, list(member_metrics))
-    return {"text": format_report_lines(report), **serialize_report(report)}
+    return serialize_report(report)
 
 
 def _is_stack_being_created(stack: Stack) -> bool:
@@ -235,16 +228,17 @@ def _is_stack_being_created(stack: Stack) -> bool:
         return False
 
 
-def _log_report(report: HealthReport, stack: str, request_id: str) -> None:
+def _log_report(report: HealthCheck, stack: str, request_id: str) -> None:
     """Log one line for each member and one for the cluster, each with the stack's name and the request ID."""
     logger = Logger(service="etcd-resize", level="INFO")
     # The keys are not passed to the constructor, because in a warm function it reuses the logger of an earlier
     # event.
     logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
     data = serialize_report(report)
-    for key in ("managed", "elected", "newer_version", "findings", "links", "evidence"):
+    for key in ("text", "managed", "elected", "newer_version", "findings", "links", "evidence"):
         del data[key]
     for member in data.pop("members"):
+        del member["reachable"], member["follows"]
         log = logger.info if member["healthy"] else logger.warning
         log("member", extra={"member": member["name"] or member["id"], "seen": member})
     log = logger.info if report.state == HEALTHY else logger.warning

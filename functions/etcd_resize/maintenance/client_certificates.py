@@ -25,7 +25,7 @@ from etcd_resize.model.plan import MoveLeader, Plan, RenewCertificate, RestartMe
 from etcd_resize.model.serialization import from_dict, json_keys, to_dict
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning import users
-from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
+from etcd_resize.planning.housekeeping import MemberTrust
 from etcd_resize.planning.rules import Progress
 
 RESTART_ATTEMPTS = 3
@@ -265,7 +265,7 @@ def _restart_members_to_disconnect_clients(
             member: replace(trust, trusts_current_authorities=member in restarted)
             for member, trust in observation[1].items()
         }
-        planned = plan_ca_rotation(observation[0], trusts, stack.settings.stabilization_seconds, progress)
+        planned = rotation.plan_next_steps(observation[0], trusts, progress)
         return replace(planned, goal="close all connections")
 
     handlers: dict[type, Callable[[Any], None]] = {

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from etcd_resize.engine import executor
 from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import GaveUp, Retryable
 from etcd_resize.etcd import releases
@@ -107,11 +108,15 @@ class Defragmentation:
         ):
             self._drainable_instances = executor.find_drainable_instances(self.context.stack, view.voters)
         drainable = (self._drainable_instances or {}) if state.settled else {}
-        if self.automatic:
-            return housekeeping.plan_auto_defragmentation(
-                view, progress, quotas=state.quotas, draining=drainable, resizing=not state.settled
-            )
-        return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
+
+        def plan(view: ClusterView) -> Plan:
+            if self.automatic:
+                return housekeeping.plan_auto_defragmentation(
+                    view, progress, quotas=state.quotas, draining=drainable, resizing=not state.settled
+                )
+            return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
+
+        return plan_with_links(self.context.stack, self.context.gateway, view, plan)
 
     def _drain_member(self, step: Drain) -> None:
         """Restart a member gracefully, so that its clients move to other members before it is defragmented.

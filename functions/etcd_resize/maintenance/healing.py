@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused
-from etcd_resize.maintenance.report import AutomationStatus, HealthReport
+from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
@@ -38,7 +38,7 @@ HANDLED_BY_ANOTHER_RUN = Wait("another", "another health check has just handled 
 
 
 def _run_automatic_action_if_safe(
-    report: HealthReport, act: Callable[[ClusterView], AutomationStatus], *, alarm: bool
+    report: HealthCheck, act: Callable[[ClusterView], AutomationStatus], *, alarm: bool
 ) -> AutomationStatus:
     """Run an automatic repair or replacement of members if that is safe now, and return its status.
 
@@ -59,7 +59,7 @@ def _run_automatic_action_if_safe(
 
 
 def heal_dead_member(
-    stack: Stack, report: HealthReport, replace_after: float, *, read_only: bool = False
+    stack: Stack, report: HealthCheck, replace_after: float, *, read_only: bool = False
 ) -> AutomationStatus:
     """Start, reboot or replace the EC2 instance of a dead member if that is due, and return the status.
 
@@ -195,7 +195,7 @@ def _get_etcd_version_for_new_members(stack: Stack, cluster_version: str) -> str
 
 
 def replace_outdated_members_if_due(
-    stack: Stack, report: HealthReport, days: int, hour: str, *, read_only: bool = False
+    stack: Stack, report: HealthCheck, days: int, hour: str, *, read_only: bool = False
 ) -> AutomationStatus:
     """Start a stack update that replaces all members if they are outdated, and return the status.
 

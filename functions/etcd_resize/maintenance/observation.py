@@ -10,14 +10,14 @@ from functools import partial
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.maintenance.report import Observations
+from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize.planning.links import (
-    STALE_CONNECTION_SECONDS,
-    add_stalled_connections,
+    add_agent_reports,
     build_links_from_metrics,
     build_peer_links,
+    map_metrics_to_hosts,
 )
 from etcd_resize.planning.trends import select_recent_restarts, update_history
 
@@ -34,33 +34,10 @@ def observe_members(stack: Stack, observed: Observations, key: str) -> Observati
     if not observed.instance_statuses:
         identities = [managed.identity for managed in observed.state.members]
         observed = replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
-    return _add_links_that_agents_find_stalled(observed)
-
-
-def _add_links_that_agents_find_stalled(observed: Observations) -> Observations:
-    """Return a copy of the observations whose links include what the agents know about their TCP connections."""
     if observed.links is None:
         return observed
-    id_by_address = {address: figures.member_id for address, figures in observed.metrics.items()}
-    stalled = {
-        (id_by_address[identity.address], id_by_address[peer])
-        for identity, status in observed.instance_statuses.items()
-        for peer in status.stalled_peers or ()
-        if identity.address in id_by_address and peer in id_by_address
-    }
-    recently_started = {
-        figures.member_id
-        for figures in observed.metrics.values()
-        if figures.started_at is None or observed.now - figures.started_at < STALE_CONNECTION_SECONDS
-    }
-    watched = {
-        id_by_address.get(identity.address)
-        for identity, status in observed.instance_statuses.items()
-        if status.stalled_peers is not None
-    }
-    links = add_stalled_connections(observed.links, stalled, recently_started)
-    unwatched = tuple(member for member in links.responding if member not in watched)
-    return replace(observed, links=replace(links, unwatched=unwatched))
+    links = add_agent_reports(observed.links, observed.metrics, observed.instance_statuses, observed.now)
+    return replace(observed, links=links, view=observed.view and replace(observed.view, links=links))
 
 
 def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:
@@ -86,18 +63,12 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
         own_id, other_id = format_hex_id(state.cluster_id), format_hex_id(view.cluster_id)
         difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
         return replace(observed, problem=Problem("foreign", difference))
-    metrics_by_id = {figures.member_id: figures for figures in result.metrics}
     return replace(
         observed,
         view=view,
         voter_tests={voter_test.member_id: voter_test for voter_test in result.voter_checks},
         links=build_peer_links(result),
-        metrics={
-            host: metrics_by_id[format_hex_id(member.id)]
-            for member in view.members
-            if format_hex_id(member.id) in metrics_by_id
-            for host in member.hosts
-        },
+        metrics=map_metrics_to_hosts(result),
         problem=Problem("login", result.permission_error) if result.permission_error else None,
     )
 

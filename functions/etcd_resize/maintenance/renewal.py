@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack, is_rollback_request
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
@@ -20,10 +21,11 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import ClusterView, Identity, Member, parse_host
-from etcd_resize.model.plan import RenewCertificate, RestartMember
+from etcd_resize.model.plan import Plan, RenewCertificate, RestartMember
 from etcd_resize.model.specs import CRL_ETCD_KEY
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
+from etcd_resize.planning.rules import Progress
 
 CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
@@ -304,12 +306,11 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
             RestartMember: rotation.restart_with_new_authorities,
         },
     )
-    stabilization = stack.settings.stabilization_seconds
     try:
         executor.run_loop_until_done_or_out_of_time(
             loop,
             rotation.observe_cluster_and_member_trust,
-            lambda trusts, progress: plan_ca_rotation(*trusts, stabilization, progress),
+            lambda trusts, progress: rotation.plan_next_steps(*trusts, progress),
         )
     except OutOfTime:
         raise
@@ -351,6 +352,18 @@ class AuthorityRotation:
             for member, identity in members.items()
             if (status := statuses[identity]).certificate
         }
+
+    def plan_next_steps(
+        self, view: ClusterView, trusts: Mapping[int, MemberTrust], progress: Progress
+    ) -> Plan:
+        """Plan the renewals and restarts that remain."""
+        stabilization = self._stack.settings.stabilization_seconds
+        return plan_with_links(
+            self._stack,
+            self._gateway,
+            view,
+            lambda view: plan_ca_rotation(view, trusts, stabilization, progress),
+        )
 
     def send_new_certificate(self, step: RenewCertificate) -> None:
         """Send a member a new certificate, which etcd uses for all new connections."""

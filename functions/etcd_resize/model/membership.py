@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Refused, Retryable
 from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import json_keys
 
 PEER_PORT = 2380
@@ -252,6 +253,8 @@ class ClusterView:
     """Whether a voter has just answered a linearizable read."""
     alarms: tuple[str, ...] = ()
     """The descriptions of the active alarms, such as ``NOSPACE on etcd-2``."""
+    links: PeerLinks | None = None
+    """The connections between the voters, or None if they have not been examined."""
 
     @property
     def voters(self) -> tuple[Member, ...]:
@@ -263,7 +266,7 @@ class ClusterView:
         """Return the members that do not vote."""
         return tuple(member for member in self.members if member.is_learner)
 
-    @property
+    @cached_property
     def leader(self) -> Member | None:
         """Return the voter that most of the healthy voters report as their leader."""
         reported_leader_ids = [member.health.leader for member in self.voters if member.health.serving]

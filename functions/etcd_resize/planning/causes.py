@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from etcd_resize.errors import Problem, shorten_message
 from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
+from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.specs import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
 from etcd_resize.planning.evidence import (
     DISK_HELP,
@@ -22,7 +23,7 @@ from etcd_resize.planning.evidence import (
     describe_slow_fsyncs,
     is_disk_full,
 )
-from etcd_resize.planning.links import NETWORK_REMEDY, PeerLinks
+from etcd_resize.planning.links import NETWORK_REMEDY
 
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.health_history import MemberHistory
 from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
+from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
@@ -53,6 +53,13 @@ class MemberEvidence:
         The probe precedes the metrics, so a member with a fatal error and no metrics has exited in between.
         """
         return bool(self.metrics or (self.health and self.health.reachable and not self.status.fatal_error))
+
+    @property
+    def is_running(self) -> bool | None:
+        """Return whether the agent finds a process of etcd, or None if it does not know."""
+        if self.status.etcd_uptime_seconds is not None:
+            return True
+        return False if self.status.unit_state in {"inactive", "failed"} else None
 
     @property
     def is_serving(self) -> bool:
@@ -168,22 +175,23 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
         yield Problem("slow-fsync", text, SLOW_VOLUME_REMEDY, member=member_id)
 
 
-def serialize_evidence(member: MemberEvidence) -> dict[str, Any]:
-    """Convert the figures of a member into JSON data for the health report. None means unknown."""
+def collect_figures(member: MemberEvidence) -> MemberFigures:
+    """Collect the figures of a member for the health report."""
     status, metrics = member.status, member.metrics
     open_files, max_open_files = member.open_files or (None, None)
-    return {
-        "responding": member.is_responding,
-        "data_lost": status.data_lost if status.is_known else None,
-        "fatal_error": status.fatal_error,
-        "disk_free": status.disk_free_bytes,
-        "disk_size": status.disk_total_bytes,
-        "disk_read_only": status.disk_read_only,
-        "memory_kills": status.memory_kills,
-        "open_files": open_files,
-        "max_open_files": max_open_files,
-        "started_at": metrics.started_at if metrics else None,
-        "leader_changes": metrics.leader_changes if metrics else None,
-        "slow_fsyncs": member.recent_slow_fsyncs,
-        "dropouts": len(member.history.dropouts) if member.history else None,
-    }
+    return MemberFigures(
+        responding=member.is_responding,
+        running=member.is_running,
+        data_lost=status.data_lost if status.is_known else None,
+        fatal_error=status.fatal_error,
+        disk_free=status.disk_free_bytes,
+        disk_size=status.disk_total_bytes,
+        disk_read_only=status.disk_read_only,
+        memory_kills=status.memory_kills,
+        open_files=open_files,
+        max_open_files=max_open_files,
+        started_at=metrics.started_at if metrics else None,
+        leader_changes=metrics.leader_changes if metrics else None,
+        slow_fsyncs=member.recent_slow_fsyncs,
+        dropouts=len(member.history.dropouts) if member.history else None,
+    )

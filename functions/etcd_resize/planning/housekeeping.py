@@ -11,7 +11,6 @@ from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
     Defragment,
     Drain,
-    MoveLeader,
     Plan,
     Refuse,
     RenewCertificate,
@@ -26,15 +25,19 @@ from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
-    can_restart_voter,
-    choose_next_leader,
     choose_snapshot_source,
     format_member_labels,
+    judge_restart,
     plan_disarm_nospace_alarm,
+    plan_leadership_transfer,
     refuse_if_corrupt,
     wait_if_learner_pending,
     wait_if_no_quorum,
     wait_if_unhealthy,
+    wait_if_unsafe,
+)
+from etcd_resize.planning.safety import (
+    Risk,
 )
 
 
@@ -80,7 +83,7 @@ def plan_ca_rotation(
         steps.append(WaitUntilStable(stabilization))
     remaining = [member for member in view.voters if not trust_by_id[member.id].trusts_current_authorities]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
-        steps += [*_plan_leadership_transfer(view, member), RestartMember(member)]
+        steps += [*_prepare_restart(view, member), RestartMember(member)]
     return Plan(goal, tuple(steps))
 
 
@@ -149,8 +152,8 @@ def plan_auto_defragmentation(
 ) -> Plan:
     """Plan to defragment the voters whose databases contain enough unused space.
 
-    The plan is empty while a resize is in progress (``resizing``), or while the cluster is unhealthy. Members that
-    are skipped are considered again in the next run.
+    The plan is empty while a resize is in progress (``resizing``), or while the cluster is unhealthy. It skips a
+    member on which the quorum depends. Members that are skipped are considered again in the next run.
 
     However, if a member is unhealthy after the defragmentation has begun, the plan waits for that member, and
     eventually fails with its name.
@@ -168,7 +171,9 @@ def plan_auto_defragmentation(
     remaining = [
         member
         for member in view.voters
-        if member.id not in progress.defragmented and is_worth_defragmenting(member.health, quota)
+        if member.id not in progress.defragmented
+        and is_worth_defragmenting(member.health, quota)
+        and not judge_restart(view, member).is_unsafe
     ]
     return Plan(goal, _build_defragmentation_steps(view, remaining, progress, quotas, draining))
 
@@ -264,12 +269,11 @@ def _wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> 
     return wait_step and replace(wait_step, cause="restart", timeout=RESTART_TIMEOUT_SECONDS)
 
 
-def _plan_leadership_transfer(view: ClusterView, member: Member) -> list[Step]:
-    """Plan a leadership transfer if ``member`` is the leader, so that its restart does not cause an election."""
-    successors = [voter for voter in view.voters if voter != member]
-    return (
-        [MoveLeader(member, choose_next_leader(successors))] if member == view.leader and successors else []
-    )
+def _prepare_restart(view: ClusterView, member: Member) -> list[Step]:
+    """Plan what must precede a restart: a wait while it is unsafe, or a transfer that spares the leader's election."""
+    if blocker := wait_if_unsafe(judge_restart(view, member)):
+        return [blocker]
+    return [plan_leadership_transfer(view, member)] if member == view.leader and len(view.voters) > 1 else []
 
 
 def _build_defragmentation_steps(
@@ -294,8 +298,9 @@ def _build_defragmentation_steps(
     for member in sorted(
         members, key=lambda voter: (voter.id not in progress.drained, voter == view.leader, voter.name)
     ):
-        if needs_drain_before_defragmentation(member) and member.id in draining and can_restart_voter(view):
-            steps += _plan_leadership_transfer(view, member)
+        is_redundant = judge_restart(view, member).risk != Risk.INTERRUPTION
+        if needs_drain_before_defragmentation(member) and member.id in draining and is_redundant:
+            steps += _prepare_restart(view, member)
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))

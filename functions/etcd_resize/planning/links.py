@@ -10,7 +10,7 @@ A link counts as broken only if both members respond, because a member that is d
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from itertools import permutations
 
 from etcd_resize.model.member_metrics import MemberMetrics
@@ -18,9 +18,11 @@ from etcd_resize.model.membership import (
     PEER_PORT,
     ClusterExamination,
     ClusterView,
-    compute_quorum_size,
+    Identity,
     format_hex_id,
 )
+from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.specs import InstanceStatus
 
 SILENCE_SECONDS = 2.5
 """A working link is never silent for this long, because etcd sends a keep-alive message every 1.7 seconds."""
@@ -30,70 +32,6 @@ NETWORK_REMEDY = (
     f"allow TCP port {PEER_PORT} between the members in their security group, in the network ACLs of their subnets,"
     " and in any firewall on the instances"
 )
-
-
-@dataclass(frozen=True)
-class PeerLinks:
-    """The connections between the voting members of a cluster. All members are given by their hexadecimal IDs."""
-
-    voters: tuple[str, ...]
-    responding: tuple[str, ...]
-    """The voters whose etcd responds at its client port, with or without a quorum."""
-    unmeasured: tuple[str, ...] = ()
-    """The responding voters whose metrics could not be read. Their own view of their links is unknown."""
-    broken: tuple[tuple[str, str], ...] = ()
-    """The pairs ``(member, peer)`` of responding voters in which the member cannot connect to the peer."""
-    names: Mapping[str, str] = field(default_factory=dict)
-    """The name of each voter."""
-    unwatched: tuple[str, ...] = ()
-    """The responding voters whose agents do not report stalled connections, so that dropped packets can go unseen."""
-
-    def is_link_broken(self, first: str, second: str) -> bool:
-        """Return whether either of two members reports that it has no connection to the other."""
-        return (first, second) in self.broken or (second, first) in self.broken
-
-    def can_form_quorum(self, without: Collection[str] = ()) -> bool:
-        """Return whether some voter could lead a majority, even if the members in ``without`` were down.
-
-        Raft needs links only between the leader and its followers. An unknown link is assumed to work.
-        """
-        available = [member for member in self.responding if member not in without]
-        return any(
-            sum(not self.is_link_broken(leader, member) for member in available)
-            >= compute_quorum_size(len(self.voters))
-            for leader in available
-        )
-
-    def is_partitioned(self) -> bool:
-        """Return whether a majority of the voters responds, but their broken links do not allow a quorum."""
-        return len(self.responding) >= compute_quorum_size(len(self.voters)) and not self.can_form_quorum()
-
-    def describe_broken_links(self) -> str:
-        """Return a text such as "etcd-1 and etcd-2 cannot reach each other", or an empty string if all links work."""
-        if not self.broken:
-            return ""
-        members = sorted(self.responding, key=lambda member: self.names.get(member, member))
-        remaining = set(self.broken)
-        if remaining == set(permutations(members, 2)):
-            return f"{self._join_names(members)} cannot reach each other"
-        clauses = []
-        # Begin with the member that has the most broken links, so that one clause covers all of them.
-        for member in sorted(members, key=lambda member: -sum(member in link for link in self.broken)):
-            name = self.names.get(member, member)
-            mutual = [peer for peer in members if {(member, peer), (peer, member)} <= remaining]
-            inbound = [peer for peer in members if (peer, member) in remaining and peer not in mutual]
-            if len(mutual) == 1:
-                clauses.append(f"{self._join_names([member, *mutual])} cannot reach each other")
-            elif mutual:
-                clauses.append(f"{name} is cut off from {self._join_names(mutual)}")
-            if inbound:
-                clauses.append(f"{self._join_names(inbound)} cannot connect to {name}")
-            remaining -= {(member, peer) for peer in mutual} | {(peer, member) for peer in members}
-        return "; ".join(clauses)
-
-    def _join_names(self, members: Sequence[str]) -> str:
-        *others, last = (self.names.get(member, member) for member in members)
-        return f"{', '.join(others)} and {last}" if others else last
 
 
 def build_peer_links(examination: ClusterExamination) -> PeerLinks:
@@ -182,3 +120,43 @@ def add_stalled_connections(
             or ((peer, member) in stalled and (member not in recently_started or (member, peer) in stalled))
         ),
     )
+
+
+def map_metrics_to_hosts(examination: ClusterExamination) -> dict[str, MemberMetrics]:
+    """Return the metrics of the examined members by their addresses."""
+    metrics_by_id = {figures.member_id: figures for figures in examination.metrics}
+    return {
+        host: figures
+        for member in examination.view.members
+        if (figures := metrics_by_id.get(format_hex_id(member.id)))
+        for host in member.hosts
+    }
+
+
+def add_agent_reports(
+    links: PeerLinks,
+    metrics: Mapping[str, MemberMetrics],
+    statuses: Mapping[Identity, InstanceStatus],
+    now: float,
+) -> PeerLinks:
+    """Return the links with what the agents know about their TCP connections. ``metrics`` is keyed by address."""
+    id_by_address = {address: figures.member_id for address, figures in metrics.items()}
+    stalled = {
+        (id_by_address[identity.address], id_by_address[peer])
+        for identity, status in statuses.items()
+        for peer in status.stalled_peers or ()
+        if identity.address in id_by_address and peer in id_by_address
+    }
+    recently_started = {
+        figures.member_id
+        for figures in metrics.values()
+        if figures.started_at is None or now - figures.started_at < STALE_CONNECTION_SECONDS
+    }
+    watched = {
+        id_by_address.get(identity.address)
+        for identity, status in statuses.items()
+        if status.stalled_peers is not None
+    }
+    links = add_stalled_connections(links, stalled, recently_started)
+    unwatched = tuple(member for member in links.responding if member not in watched)
+    return replace(links, unwatched=unwatched)

@@ -7,12 +7,18 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, compute_quorum_size
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.specs import READY, UNKNOWN, InstanceStatus
-from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
+from etcd_resize.planning.rules import (
+    HEALTH_TIMEOUT_SECONDS,
+    judge_restart,
+)
+from etcd_resize.planning.safety import (
+    Risk,
+)
 
 STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
 """The EC2 states in which an instance's etcd cannot be running."""
@@ -101,8 +107,8 @@ def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMember
     If they do, the CLI can stop the unreachable instances without breaking the quorum.
     """
     hosts = {managed.identity.address for managed in survivors.responding_members}
-    staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
-    return len(staying) >= compute_quorum_size(len(view.voters))
+    others = [voter for voter in view.voters if not (voter.health.serving and voter.hosts & hosts)]
+    return view.has_quorum and judge_restart(view, *others).risk < Risk.INTERRUPTION
 
 
 def find_running_members(view: ClusterView | None, survivors: SurvivingMembers) -> list[ManagedMember]:

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPLACE_ALL_COMMAND, Problem
 from etcd_resize.etcd import releases
-from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
+from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import (
     Plan,
     RebootInstance,
@@ -50,10 +50,14 @@ from etcd_resize.model.records import (
 from etcd_resize.model.specs import TERMINATED, Ec2Status
 from etcd_resize.planning.rules import (
     format_member_labels,
+    judge_restart,
     refuse_if_alarm,
     refuse_if_downgrade_enabled,
     wait_if_learner_pending,
     wait_if_no_quorum,
+)
+from etcd_resize.planning.safety import (
+    Risk,
 )
 
 OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
@@ -292,10 +296,10 @@ def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
     """
     leader = view.leader
     if leader and leader.health.serving:
-        followers = [
-            member for member in view.voters if member.health.serving and member.health.leader == leader.id
+        others = [
+            voter for voter in view.voters if not (voter.health.serving and voter.health.leader == leader.id)
         ]
-        if len(followers) >= compute_quorum_size(len(view.voters)):
+        if judge_restart(view, *others).risk == Risk.NONE:
             return None
     reason = (
         "the function does not reach the leader and a majority of the members, so it cannot tell which ones are down:"

@@ -14,13 +14,11 @@ from etcd_resize.model.membership import (
     DesiredMember,
     Identity,
     Member,
-    compute_quorum_size,
     format_hex_id,
 )
 from etcd_resize.model.plan import (
     AddLearner,
     JoinCommand,
-    MoveLeader,
     Plan,
     Promote,
     ProtectInstance,
@@ -42,20 +40,24 @@ from etcd_resize.model.specs import (
     InstanceStatus,
 )
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.assessment import assess_view
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
     can_elect_leader,
-    choose_next_leader,
     choose_snapshot_source,
-    format_member_labels,
     plan_disarm_nospace_alarm,
+    plan_leadership_transfer,
     refuse_if_corrupt,
     refuse_if_over_quota,
     refuse_if_wrong_peer_port,
     wait_if_learner_pending,
     wait_if_no_quorum,
     wait_if_unhealthy,
+    wait_if_unsafe,
+)
+from etcd_resize.planning.safety import (
+    judge_removal,
 )
 
 DEAD_MEMBER_SECONDS = 10.0
@@ -611,39 +613,20 @@ def _plan_voter_removals(target: DesiredState, view: ClusterView, progress: Prog
                 "delete the stack instead",
             ),
         )
+    assessment = assess_view(view)
     if (
         blocked := wait_if_no_quorum(view)
         or refuse_if_corrupt(view)
         or _wait_if_staying_member_unhealthy(target, staying)
-        or _wait_if_removals_break_quorum(view.voters, departing)
+        or wait_if_unsafe(judge_removal(assessment, assessment.select(*departing)))
     ):
         return (blocked,)
     steps: list[Step] = []
     if not progress.snapshot_taken:
         steps.append(TakeSnapshot(choose_snapshot_source(view, avoid=departing)))
-    if view.leader in departing:
-        steps.append(
-            MoveLeader(
-                departing[-1], choose_next_leader([member for member in staying if member.health.serving])
-            )
-        )
+    if view.leader and view.leader in departing:
+        steps.append(plan_leadership_transfer(view, view.leader, departing))
     return (*steps, *map(RemoveMember, departing))
-
-
-def _wait_if_removals_break_quorum(voters: Sequence[Member], departing: Sequence[Member]) -> Wait | None:
-    """Simulate the removals in order, and return a wait step if one of them would cost the cluster its quorum."""
-    remaining = list(voters)
-    for member in departing:
-        remaining.remove(member)
-        down = [member for member in remaining if not member.health.serving]
-        if len(remaining) - len(down) < compute_quorum_size(len(remaining)):
-            reason = (
-                f"without {member.label} the cluster would have no quorum:"
-                f" {len(remaining) - len(down)} of {len(remaining)} voting members would answer,"
-                f" and {compute_quorum_size(len(remaining))} must; start {format_member_labels(down)}"
-            )
-            return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS)
-    return None
 
 
 def _plan_unprotect_removed_instances(

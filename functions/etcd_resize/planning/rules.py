@@ -23,9 +23,17 @@ from etcd_resize.model.membership import (
     format_hex_id,
     is_tls,
 )
-from etcd_resize.model.plan import DisarmAlarm, JoinCommand, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
 from etcd_resize.model.specs import ImageDescription
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
+from etcd_resize.planning.assessment import Quorum, assess_view
+from etcd_resize.planning.links import NETWORK_REMEDY
+from etcd_resize.planning.safety import (
+    Risk,
+    Verdict,
+    choose_successor,
+    judge_stop,
+)
 
 
 @dataclass(frozen=True)
@@ -82,8 +90,13 @@ def wait_if_no_quorum(view: ClusterView) -> Wait | None:
     down = [member for member in voters if not member.health.reachable]
     needed = compute_quorum_size(len(voters))
     advice = f"start {format_member_labels(down)}" if down else "wait until they have elected a leader"
+    summary = "the cluster has no quorum"
+    if assess_view(view).quorum == Quorum.UNKNOWN:
+        summary = f"as far as the functions can see, {summary}"
+    elif any(voter.health.leader == voter.id for voter in voters) and not down:
+        summary, advice = "the cluster serves no reads in time", "its leader may be too slow"
     reason = (
-        f"the cluster has no quorum: {len(voters) - len(down)} of {len(voters)} voting members answer,"
+        f"{summary}: {len(voters) - len(down)} of {len(voters)} voting members answer,"
         f" and {needed} must; {advice}"
     )
     return Wait("no quorum", reason, HEALTH_TIMEOUT_SECONDS, remedy=f"run {REPAIR_COMMAND}")
@@ -285,18 +298,43 @@ def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Proble
     return Problem("instance", text, f"set VolumeSize={image.size}, or another ImageId")
 
 
-def choose_next_leader(candidates: Iterable[Member]) -> Member:
-    """Choose the candidate with the highest Raft index as the next leader.
+def wait_if_unsafe(verdict: Verdict) -> Wait | None:
+    """Return a wait step if an action would cost the quorum."""
+    return (
+        Wait("weak", verdict.reason, HEALTH_TIMEOUT_SECONDS, remedy=verdict.remedy)
+        if verdict.is_unsafe
+        else None
+    )
+
+
+def plan_leadership_transfer(
+    view: ClusterView, leader: Member, leaving: Sequence[Member] = ()
+) -> MoveLeader | Wait:
+    """Plan to hand the leadership to a healthy voter that can keep it while the members in ``leaving`` are removed.
 
     Every leadership transfer can lose writes in etcd, so a plan transfers the leadership only once.
     """
-    return max(candidates, key=lambda member: (member.health.raft_index, -member.id))
+    assessment = assess_view(view)
+    healthy = [voter for voter in assessment.voters if voter.is_serving]
+    if successor := choose_successor(assessment, healthy, assessment.select(*leaving)):
+        return MoveLeader(
+            leader, next(voter for voter in view.voters if format_hex_id(voter.id) == successor.id)
+        )
+    reason = f"no member could lead a majority instead of {leader.label}"
+    if view.links and view.links.broken:
+        return Wait(
+            "weak",
+            f"{reason}: {view.links.describe_broken_links()}",
+            HEALTH_TIMEOUT_SECONDS,
+            remedy=NETWORK_REMEDY,
+        )
+    return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS)
 
 
-def can_restart_voter(view: ClusterView) -> bool:
-    """Return whether one voter can restart safely: all voters are healthy, and the others form a quorum."""
-    voters = view.voters
-    return all(voter.health.serving for voter in voters) and len(voters) > compute_quorum_size(len(voters))
+def judge_restart(view: ClusterView, *members: Member) -> Verdict:
+    """Judge whether the cluster keeps its quorum while these members restart."""
+    assessment = assess_view(view)
+    return judge_stop(assessment, assessment.select(*members))
 
 
 def can_drain_member(view: ClusterView, member: Member) -> bool:
@@ -306,7 +344,8 @@ def can_drain_member(view: ClusterView, member: Member) -> bool:
     etcd restarts afterwards, unless the member is removed.
     """
     is_follower = any(voter.id == member.id and voter != view.leader for voter in view.voters)
-    return is_follower and can_restart_voter(view)
+    are_all_healthy = all(voter.health.serving for voter in view.voters)
+    return is_follower and are_all_healthy and judge_restart(view, member).risk < Risk.INTERRUPTION
 
 
 def choose_snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:

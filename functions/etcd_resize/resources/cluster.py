@@ -18,6 +18,7 @@ from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine.ca_import import backfill_peer_name_checks
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
@@ -31,7 +32,7 @@ from etcd_resize.maintenance.renewal import (
 )
 from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
-from etcd_resize.model.plan import ProtectInstance
+from etcd_resize.model.plan import Plan, ProtectInstance
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
 from etcd_resize.planning import resize
@@ -401,13 +402,17 @@ class ClusterReconciler:
                 log_saver.start_due_uploads(observed.view)
             return observed
 
+        def plan_next_steps(observed: ObservedState, progress: Progress) -> Plan:
+            def plan(view: ClusterView | None) -> Plan:
+                return resize.plan_reconciliation(
+                    self._build_desired_state(timeout), replace(observed, view=view), progress
+                )
+
+            return plan_with_links(self._stack, gateway, observed.view, plan) if observed.view else plan(None)
+
         try:
             observed = self.executor.run_loop_until_done_or_out_of_time(
-                loop,
-                observe_and_save_logs,
-                lambda observed, progress: resize.plan_reconciliation(
-                    self._build_desired_state(timeout), observed, progress
-                ),
+                loop, observe_and_save_logs, plan_next_steps
             )
         except OutOfTime:
             raise

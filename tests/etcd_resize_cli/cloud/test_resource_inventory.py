@@ -10,6 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize_cli.cloud import instance_power, resource_inventory
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import (
@@ -20,8 +21,8 @@ from etcd_resize_cli.cloud.resource_inventory import (
 )
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
 from etcd_resize_cli.deletion import last_snapshot
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
+from tests.support.situations import parse_situation
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 ROOT_STACK = Stack("etcd", STACK_ARN_FORMAT.format("etcd"), "UPDATE_COMPLETE", {}, {})
@@ -192,7 +193,9 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     )
     leftover = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
     (repair,) = cluster_repair.plan_cluster_repairs(
-        account, stack, Situation({"state": "healthy"}, [leftover])
+        account,
+        stack,
+        parse_situation({"state": "healthy", "members": [{"id": "1", "healthy": True}]}, [leftover]),
     )
     repair.perform()
     assert events == ["release", "running", "terminate", "shutting-down", "terminated", "delete the stack"]

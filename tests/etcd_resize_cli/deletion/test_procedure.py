@@ -17,6 +17,7 @@ from etcd_resize.errors import Missing
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion import last_snapshot, procedure
 from etcd_resize_cli.errors import CommandError
@@ -48,14 +49,24 @@ def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytes
 def test_stack_is_not_deleted_if_unmanaged_members_would_lose_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     """CloudFormation would delete everything except the cluster, which could then no longer be changed."""
     own, other = (
-        {"name": f"{name}-1", "endpoint": f"http://{address}:2379", "healthy": True, "learner": False}
+        {
+            "id": name,
+            "name": f"{name}-1",
+            "endpoint": f"http://{address}:2379",
+            "healthy": True,
+            "learner": False,
+        }
         for name, address in (("etcd", "10.0.0.1"), ("more", "10.0.0.2"))
     )
-    health = {"has_quorum": True, "members": [own, other], "managed": [{"address": "10.0.0.1"}]}
+    health = {
+        "has_quorum": True,
+        "members": [own, other],
+        "managed": [{"name": "etcd-1", "address": "10.0.0.1", "instance": "i-1"}],
+    }
     monkeypatch.setattr(
         procedure, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
     )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: health)
+    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: parse_report(health))
     with pytest.raises(CommandError, match=r"^nothing was deleted, because more-1 would lose the quorum"):
         delete_command.run(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
@@ -68,7 +79,7 @@ def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
     monkeypatch.setattr(
         procedure, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
     )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: health)
+    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: parse_report(health))
     with pytest.raises(CommandError, match=r"^nothing was deleted, .* etcd does not accept the user resizer"):
         delete_command.run(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
@@ -82,7 +93,9 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     parameters = {"ClusterSize": "5", "VolumeSize": "20", "Members": "green", "SnapshotRate": "rate(2 hours)"}
     stack = Stack("orders", "arn", "CREATE_COMPLETE", parameters, {})
     monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: stack)
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {"state": "healthy", "members": []})
+    monkeypatch.setattr(
+        last_snapshot, "fetch_health_report", lambda *_: parse_report({"state": "healthy", "members": []})
+    )
     monkeypatch.setattr(procedure.snapshots, "list_snapshots", lambda *_: snapshots)
     monkeypatch.setattr(procedure.service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
     watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
@@ -101,7 +114,7 @@ def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
     monkeypatch.setattr(
         procedure, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "ROLLBACK_COMPLETE", {}, {})
     )
-    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {})
+    monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: parse_report({}))
     monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
     with pytest.raises(CommandError, match="nothing was deleted"):
         delete_command.run(cast("Account", None), "etcd", build_parser().parse_args(["delete"]))

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, find_stack
 from etcd_resize_cli.deployment import replacement
@@ -280,7 +281,7 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     changer = SimpleNamespace(
         echo=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
     )
-    monkeypatch.setattr(upgrade_command.upgrade_checks, "fetch_health_report", lambda *_: {})
+    monkeypatch.setattr(upgrade_command.upgrade_checks, "fetch_health_report", lambda *_: parse_report({}))
     monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
     monkeypatch.setattr(upgrade_command, "build_changer_with_role", lambda *_: changer)
     monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {"Members": "green"})

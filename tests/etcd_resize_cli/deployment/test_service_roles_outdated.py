@@ -15,16 +15,19 @@ from etcd_resize.aws import format_tags
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.roles import OUTDATED_ROLE_PROBLEM
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
+from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
+from tests.support.situations import parse_situation
 
 IAM = "arn:aws:iam::123456789012"
 ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"
@@ -90,9 +93,9 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:
-    situation = Situation({"state": "healthy", "members": []}, outdated_role=OUTDATED_ROLE_PROBLEM)
+    situation = parse_situation({"state": "healthy", "has_quorum": True}, outdated_role=OUTDATED_ROLE_PROBLEM)
     assert choose_next_command(diagnose_problems(situation)) == "etcd-resize role"
-    without_quorum = replace(situation, report={"state": "unavailable", "members": []})
+    without_quorum = replace(situation, report=parse_report({"state": "unavailable"}))
     assert choose_next_command(diagnose_problems(without_quorum)) == "etcd-resize repair", (
         "a restart may be enough"
     )
@@ -119,7 +122,7 @@ def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) 
     recovery, output, _ = make_recovery(
         monkeypatch, make_account(17, RELEASE_0_6), RecoveryPreview(has_quorum=True)
     )
-    assert recovery.recover_quorum({"recovering": True}) == "etcd-3"
+    assert recovery.recover_quorum(parse_report({"recovering": True})) == "etcd-3"
     assert f"Warning: {OUTDATED_ROLE_PROBLEM}" in output.getvalue()
 
 

@@ -10,6 +10,7 @@ import pytest
 from etcd_resize.etcd import releases
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import replacement, upgrade_checks
 from etcd_resize_cli.errors import CommandError
@@ -121,7 +122,7 @@ def test_upgrade_with_v2_api_is_refused_before_the_intermediate_3_5_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     reported = [{"name": "etcd-1", "serves_v2": False}, {"name": "etcd-2", "serves_v2": True}]
-    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: {"members": reported})
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: parse_report({"members": reported}))
     with pytest.raises(
         CommandError, match=r"^nothing was changed, because .* v2 API, which is served by etcd-2:"
     ):
@@ -132,7 +133,9 @@ def test_upgrade_with_v2_api_is_refused_before_the_intermediate_3_5_step(
 def test_upgrade_says_that_a_stack_of_an_earlier_release_does_not_report_the_v2_api(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: {"members": [{"name": "etcd-1"}]})
+    monkeypatch.setattr(
+        upgrade_checks, "fetch_health_report", lambda *_: parse_report({"members": [{"name": "etcd-1"}]})
+    )
     versions, messages = run_upgrade(monkeypatch, "upgrade 3.6.17", current="3.5.36")
     assert versions == ["3.6.17"]
     assert messages[0].startswith("The stack does not report whether a member serves the v2 API")

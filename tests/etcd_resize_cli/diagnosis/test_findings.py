@@ -9,20 +9,18 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Missing, Problem, ProblemKind
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import StackDescription
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.replacement import find_self_update_problem
 from etcd_resize_cli.deployment import parameters, release_template
-from etcd_resize_cli.diagnosis.findings import (
-    MAX_QUOTA_BYTES,
-    MemberInstance,
-    Situation,
-    choose_next_command,
-    diagnose_problems,
-    find_instance_type_with_enough_memory,
-    find_orphaned_instances,
-)
+from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.sizing import MAX_QUOTA_BYTES, find_instance_type_with_enough_memory
 from tests.support.failure_scenarios import build_scenario_report
+from tests.support.situations import parse_situation
 
 GIB = 1024**3
 UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}
@@ -69,7 +67,7 @@ def build_instance(number: int, state: str = "running", **overrides: Any) -> Mem
 
 def get_recommended_command(health: dict[str, Any], *instances: MemberInstance, **overrides: Any) -> str:
     """Return the command that ``status`` recommends, and check that the template accepts its parameters."""
-    recommended = choose_next_command(diagnose_problems(Situation(health, instances, **overrides)))
+    recommended = choose_next_command(diagnose_problems(parse_situation(health, instances, **overrides)))
     assignments = (
         re.findall("[A-Z][A-Za-z]+=[^ ]+", recommended) if recommended.startswith("etcd-resize") else []
     )
@@ -110,7 +108,7 @@ def test_members_left_by_late_rollback_are_replaced_with_sufficient_quota() -> N
 def test_a_healthy_cluster_needs_no_command() -> None:
     assert (
         diagnose_problems(
-            Situation(
+            parse_situation(
                 build_health_report(*HEALTHY_MEMBERS, state="healthy"), [build_instance(1), build_instance(2)]
             )
         )
@@ -148,10 +146,13 @@ def test_unreachable_members_are_replaced_only_if_a_restart_cannot_help(
 
 def test_lost_quorum_recommends_repair_and_lists_terminated_instances() -> None:
     health = build_health_report(
-        build_member(1, healthy=False), *(build_member(n, **UNREACHABLE) for n in (2, 3)), state="unavailable"
+        build_member(1, healthy=False),
+        *(build_member(n, **UNREACHABLE) for n in (2, 3)),
+        state="unavailable",
+        has_quorum=False,
     )
     instances = [build_instance(1), build_instance(2, "terminated"), build_instance(3, "terminated")]
-    first, *_ = diagnose_problems(Situation(health, instances))
+    first, *_ = diagnose_problems(parse_situation(health, instances))
     assert "The instances of etcd-2, etcd-3 no longer exist" in first.text
     assert first.command == "etcd-resize repair"
 
@@ -181,7 +182,7 @@ def test_dead_unmanaged_member_is_removed_unless_its_owner_may_restart_it(
     name: str, existing: str, expected: str
 ) -> None:
     health = build_health_report(*HEALTHY_MEMBERS, {**build_member(9), **UNMANAGED_MEMBER, "name": name})
-    situation = Situation(health, parameters={"ExistingEndpoints": existing})
+    situation = parse_situation(health, parameters={"ExistingEndpoints": existing})
     (finding,) = diagnose_problems(situation)
     assert "a quorum needs 3 members, and not 2" in finding.text
     assert finding.command == expected
@@ -259,7 +260,7 @@ def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None
     timed_out = {"healthy": False, "leader": False, "problem": "no answer in time"}
     members = [build_member(number, **timed_out) for number in (1, 2, 3)]
     health = build_health_report(*members, state="unavailable", has_quorum=False, elected="1")
-    (first, *_) = diagnose_problems(Situation(health))
+    (first, *_) = diagnose_problems(parse_situation(health))
     assert first.text.startswith("the leader etcd-1 works too slowly")
     assert first.command == "etcd-resize repair"
 
@@ -268,39 +269,41 @@ def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None
     ("situation", "expected"),
     [
         (
-            Situation(build_health_report(*HEALTHY_MEMBERS), [build_instance(2, has_provider_tag=False)]),
+            parse_situation(
+                build_health_report(*HEALTHY_MEMBERS), [build_instance(2, has_provider_tag=False)]
+            ),
             "etcd-resize repair",
         ),
         (
-            Situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]),
+            parse_situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]),
             "etcd-resize repair",
         ),
         (
-            Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_FAILED"),
+            parse_situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_FAILED"),
             "etcd-resize repair",
         ),
-        (Situation({}, status="ROLLBACK_COMPLETE"), "etcd-resize deploy"),
+        (parse_situation({}, status="ROLLBACK_COMPLETE"), "etcd-resize deploy"),
         (
-            Situation({}, status="ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"),
+            parse_situation({}, status="ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"),
             "etcd-resize role && etcd-resize deploy",
         ),
         (
-            Situation(
+            parse_situation(
                 build_health_report(*HEALTHY_MEMBERS),
                 status="UPDATE_ROLLBACK_COMPLETE",
                 prerequisite_command="etcd-resize role",
             ),
             "",
         ),
-        (Situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
-        (Situation({}, report_error=Missing("x").problem), "etcd-resize repair"),
+        (parse_situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
+        (parse_situation({}, report_error=Missing("x").problem), "etcd-resize repair"),
         (
-            Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]),
+            parse_situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]),
             "etcd-resize snapshot",
         ),
-        (Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["UnhealthyMembersAlarm"]), ""),
+        (parse_situation(build_health_report(*HEALTHY_MEMBERS), alarms=["UnhealthyMembersAlarm"]), ""),
         (
-            Situation(
+            parse_situation(
                 build_health_report(*HEALTHY_MEMBERS, problems=build_problems("stray", "etcd-2")),
                 status="UPDATE_IN_PROGRESS",
             ),
@@ -314,7 +317,7 @@ def test_aws_resource_problems_have_recommended_commands(situation: Situation, e
 
 def test_recommended_command_repeats_the_global_options() -> None:
     problems = diagnose_problems(
-        Situation(build_health_report(build_member(1), build_member(2, **UNREACHABLE), build_member(3)))
+        parse_situation(build_health_report(build_member(1), build_member(2, **UNREACHABLE), build_member(3)))
     )
     assert choose_next_command(problems, "--stack c2") == "etcd-resize --stack c2 restart etcd-2"
 
@@ -338,9 +341,9 @@ def test_instances_left_by_rollback_are_reported_only_if_their_data_is_not_neede
     healthy_report = build_health_report(*HEALTHY_MEMBERS, state="healthy")
     instances = [*map(build_instance, (1, 2, 3, 4)), build_instance(5, "terminated")]
     assert get_recommended_command(healthy_report, *instances) == "etcd-resize repair"
-    assert [leftover.id for leftover in find_orphaned_instances(Situation(healthy_report, instances))] == [
-        "i-4"
-    ]
+    assert [
+        leftover.id for leftover in find_orphaned_instances(parse_situation(healthy_report, instances))
+    ] == ["i-4"]
     assert not get_recommended_command(healthy_report, *instances[:3])
     assert not get_recommended_command(healthy_report, *instances, status="UPDATE_IN_PROGRESS")
     assert "i-4" not in get_recommended_command(
@@ -350,7 +353,7 @@ def test_instances_left_by_rollback_are_reported_only_if_their_data_is_not_neede
 
 def test_global_options_are_not_inserted_into_etcdctl_commands() -> None:
     """``etcd-resize`` is also the name of the functions' etcd user, so it appears in etcdctl commands."""
-    problems = diagnose_problems(Situation(build_scenario_report("users")))
+    problems = diagnose_problems(parse_situation(build_scenario_report("users")))
     assert choose_next_command(problems, "--stack c2") == choose_next_command(problems)
     assert choose_next_command(problems).endswith(" grant-role etcd-resize root")
 
@@ -378,7 +381,7 @@ def test_global_options_are_not_inserted_into_etcdctl_commands() -> None:
 def test_alarm_with_unknown_cause_is_not_reported_as_resolved(
     health: dict[str, Any], alarm: str, *, is_over: bool
 ) -> None:
-    *_, alarm_finding = diagnose_problems(Situation(health, alarms=[alarm]))
+    *_, alarm_finding = diagnose_problems(parse_situation(health, alarms=[alarm]))
     assert alarm_finding.text.startswith(f"{alarm} fires")
     assert ("is over" in alarm_finding.text) == is_over
 
@@ -386,6 +389,6 @@ def test_alarm_with_unknown_cause_is_not_reported_as_resolved(
 def test_alarm_is_reported_as_resolved_regardless_of_other_alarms() -> None:
     alarms = ["FailedResizeAlarm", "NoLeaderAlarm", "UnhealthyMembersAlarm"]
     problems = diagnose_problems(
-        Situation(build_health_report(*HEALTHY_MEMBERS, state="healthy"), alarms=alarms)
+        parse_situation(build_health_report(*HEALTHY_MEMBERS, state="healthy"), alarms=alarms)
     )
     assert ["is over" in problem.text for problem in problems] == [False, True, True]

@@ -14,10 +14,13 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
-from etcd_resize_cli.diagnosis.summary import drop_transient_problems, find_login_problem, is_cluster_healthy
+from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.summary import find_login_problem
 from playground.host.tools import ROOT
 from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+from tests.support.situations import parse_situation
 
 SENTENCE_PATTERN = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
 COMMAND_PATTERN = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
@@ -52,15 +55,19 @@ def reworded(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 
 def collect_decisions(report: dict[str, Any]) -> object:
     """Return everything that the command concludes from a health report."""
-    advice = [(problem.kind, problem.command) for problem in diagnose_problems(Situation(report))]
-    return advice, bool(find_login_problem(report)), is_cluster_healthy(drop_transient_problems(report))
+    advice = [(problem.kind, problem.command) for problem in diagnose_problems(parse_situation(report))]
+    return (
+        advice,
+        bool(find_login_problem(parse_report(report))),
+        parse_situation(report, status="UPDATE_IN_PROGRESS").is_healthy,
+    )
 
 
 @pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
 def test_reworded_messages_get_the_same_advice(trouble: str, reworded: dict[str, Any]) -> None:
     original_report, reworded_report = build_scenario_report(trouble), reworded[trouble]
     assert (
-        choose_next_command(diagnose_problems(Situation(original_report, parameters=PARAMETERS)))
+        choose_next_command(diagnose_problems(parse_situation(original_report, parameters=PARAMETERS)))
         == FAILURE_SCENARIOS[trouble][1]
     )
     assert collect_decisions(reworded_report) == collect_decisions(original_report)
@@ -100,5 +107,5 @@ def test_command_of_release_0_5_understands_current_health_reports(tmp_path: Pat
     for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):
         assert (command, refused) == (
             differing_commands.get(trouble, FAILURE_SCENARIOS[trouble][1]),
-            find_login_problem(report),
+            find_login_problem(parse_report(report)),
         ), trouble

@@ -8,23 +8,20 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
-from etcd_resize.planning.evidence import MemberEvidence, serialize_evidence
+from etcd_resize.planning.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import RequestedChange, preflight_check
-from etcd_resize_cli.diagnosis.findings import (
-    MemberInstance,
-    Situation,
-    choose_next_command,
-    diagnose_problems,
-)
-from etcd_resize_cli.diagnosis.summary import format_health_headline
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support import fake_etcd
 from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
 from tests.support.fake_etcd import FakeGateway
+from tests.support.situations import format_headline, parse_situation
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 
@@ -43,10 +40,8 @@ def world() -> MonitoredStack:
 def run_status(world: MonitoredStack, *instances: MemberInstance) -> tuple[str, str]:
     """Return the headline and problems that ``status`` prints, and the command that it suggests."""
     report = serialize_report(world.build_health_report())
-    problems = diagnose_problems(Situation(report, instances, parameters={"InstanceType": "t4g.small"}))
-    return "\n".join([format_health_headline("etcd", report), *map(str, problems)]), choose_next_command(
-        problems
-    )
+    problems = diagnose_problems(parse_situation(report, instances, parameters={"InstanceType": "t4g.small"}))
+    return "\n".join([format_headline(report), *map(str, problems)]), choose_next_command(problems)
 
 
 @pytest.mark.parametrize(
@@ -127,11 +122,13 @@ def test_firewalled_member_that_the_quorum_needs_is_neither_restarted_nor_replac
     assert command == expected_command
 
 
-def test_security_group_is_not_blamed_if_no_member_answers(world: MonitoredStack) -> None:
+def test_quorum_is_unknown_if_no_member_answers(world: MonitoredStack) -> None:
     world.stop_etcd(1, 2, 3, state=UNREACHABLE)
     printed, command = run_status(world)
     assert "etcd-1, etcd-2, etcd-3: the agent on the instance does not answer either" in printed
-    assert ("security group" in printed, command) == (False, REPAIR)
+    assert printed.startswith("It is unknown whether etcd works")
+    assert "If that succeeds, check that the security group" in printed
+    assert ("cannot write" in printed, command) == (False, REPAIR)
 
 
 def test_full_disks_on_all_members_need_room_and_no_rebuild(world: MonitoredStack) -> None:
@@ -217,7 +214,7 @@ def test_only_current_metrics_prove_that_no_fsync_was_slow(
 ) -> None:
     history = MemberHistory(slow_fsyncs=70, new_slow_fsyncs=recent)
     member = MemberEvidence("etcd-1", metrics=metrics, history=history)
-    assert serialize_evidence(member)["slow_fsyncs"] == expected
+    assert collect_figures(member).slow_fsyncs == expected
 
 
 @pytest.mark.parametrize(

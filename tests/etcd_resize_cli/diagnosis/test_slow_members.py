@@ -7,10 +7,10 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli.diagnosis import situations
-from etcd_resize_cli.diagnosis.findings import Situation, diagnose_problems
-from etcd_resize_cli.diagnosis.slow_members import find_members_that_block_joins
+from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.diagnosis import observation
+from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.etcd_resize_cli.diagnosis.test_findings import (
     UNREACHABLE,
     build_health_report,
@@ -18,6 +18,7 @@ from tests.etcd_resize_cli.diagnosis.test_findings import (
     build_problems,
     get_recommended_command,
 )
+from tests.support.situations import parse_situation
 
 SLOW_READ = {"read_seconds": 0.9}
 READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}
@@ -39,7 +40,7 @@ def build_report(
 
 
 def test_slow_leader_steps_down_before_it_is_replaced() -> None:
-    (problem,) = diagnose_problems(Situation(build_report(SLOW_READ, SLOW_READ, SLOW_READ)))
+    (problem,) = diagnose_problems(parse_situation(build_report(SLOW_READ, SLOW_READ, SLOW_READ)))
     assert problem.text.startswith("etcd-1 responds too slowly")
     assert problem.command == "etcd-resize repair"
     afterwards = build_report(SLOW_READ | {"leader": False}, {"leader": True}, {})
@@ -48,14 +49,14 @@ def test_slow_leader_steps_down_before_it_is_replaced() -> None:
 
 def test_slow_leader_steps_down_before_another_member_is_replaced() -> None:
     report = build_report(SLOW_READ, SLOW_READ, {"learner": True})
-    commands = [problem.command for problem in diagnose_problems(Situation(report))]
-    assert commands == ["etcd-resize repair", "etcd-resize replace etcd-3"]
+    commands = [problem.command for problem in diagnose_problems(parse_situation(report))]
+    assert commands == ["etcd-resize repair", ""]
 
 
 @pytest.mark.parametrize(
     "report",
     [
-        pytest.param(build_report(SLOW_READ), id="no other member"),
+        pytest.param(build_report(SLOW_READ) | {"managed": []}, id="no other member"),
         pytest.param(
             build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes="123"), id="all volumes slow"
         ),
@@ -74,7 +75,7 @@ def test_member_with_a_slow_volume_is_not_restarted_because_its_status_has_timed
     members = [READ_TIMEOUT | {"version": ""} if other == number else {} for other in (1, 2, 3)]
     report = build_report(*members, slow_volumes=str(number))
     assert get_recommended_command(report) == f"etcd-resize restart etcd-{number}", "its etcd may hang"
-    report["causes"] = [*map(to_dict, build_problems("slow-fsync", f"etcd-{number}"))]
+    report["evidence"][f"etcd-{number}"]["responding"] = True
     assert get_recommended_command(report) == f"etcd-resize {action}"
 
 
@@ -101,7 +102,7 @@ def test_followers_are_not_blamed_while_they_wait_for_the_leader(
     leader: dict[str, Any], slow_volumes: str, action: str, follower: dict[str, Any]
 ) -> None:
     report = build_report(leader, SLOW_READ, follower, slow_volumes=slow_volumes)
-    diagnosed = diagnose_problems(Situation(report))
+    diagnosed = diagnose_problems(parse_situation(report))
     assert [problem.command for problem in diagnosed if problem.command] == [f"etcd-resize {action}"]
 
 
@@ -134,7 +135,7 @@ def test_no_member_is_blamed_if_all_followers_are_delayed_and_the_leader_may_be_
     leader_evidence: dict[str, Any] | None, follower: dict[str, Any]
 ) -> None:
     report = build_report({}, SLOW_READ, follower, leader_evidence=leader_evidence)
-    (problem,) = diagnose_problems(Situation(report))
+    (problem,) = diagnose_problems(parse_situation(report))
     assert (problem.kind, problem.command) == ("slow", "")
     assert "etcd-2, etcd-3 take too long, and the cause is unknown" in str(problem)
     assert "etcd-resize logs etcd-1" in str(problem)
@@ -158,12 +159,14 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
     monkeypatch: pytest.MonkeyPatch, leader: dict[str, Any]
 ) -> None:
     recovered = build_report({}, {}, {})
-    fetch_report = Mock(side_effect=[build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
-    monkeypatch.setattr(situations, "fetch_health_report", fetch_report)
+    fetch_report = Mock(
+        side_effect=map(parse_report, [build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
+    )
+    monkeypatch.setattr(observation, "fetch_health_report", fetch_report)
     monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
     for module in ("members", "survey", "outdated_role", "monitoring", "resource_inventory"):
-        monkeypatch.setattr(situations, module, MagicMock())
-    situations.observe_cluster(Mock(), Mock(is_changing=False))
+        monkeypatch.setattr(observation, module, MagicMock())
+    observation.observe_cluster(Mock(), Mock(is_changing=False))
     assert fetch_report.call_count == 3
 
 
@@ -181,4 +184,4 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
 def test_repair_replaces_the_leader_instead_of_the_followers_that_wait_for_it(
     report: dict[str, Any], names: list[str]
 ) -> None:
-    assert [member["name"] for member in find_members_that_block_joins(report)] == names
+    assert [member.name for member in find_members_that_block_joins(parse_situation(report))] == names

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import summary
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
-from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from tests.support.situations import format_headline, parse_situation
 
 HEALTHY_MEMBER = {
     "problem": "",
@@ -26,58 +28,44 @@ HEALTHY_MEMBER = {
 
 def build_health_report(
     state: str, *members: dict[str, object], problems: tuple[str, ...] = ()
-) -> summary.HealthReport:
-    return {"state": state, "wanted": 3, "members": members, "problems": problems, "warnings": []}
+) -> dict[str, object]:
+    return {
+        "state": state,
+        "has_quorum": state != "unavailable",
+        "wanted": 3,
+        "members": members,
+        "problems": problems,
+        "warnings": [],
+    }
 
 
 def test_headline_states_cluster_health() -> None:
     unreachable = HEALTHY_MEMBER | {"name": "etcd-2", "healthy": False, "leader": False, "version": ""}
     assert (
-        summary.format_health_headline(
-            "etcd", build_health_report("healthy", HEALTHY_MEMBER, HEALTHY_MEMBER, HEALTHY_MEMBER)
-        )
+        format_headline(build_health_report("healthy", HEALTHY_MEMBER, HEALTHY_MEMBER, HEALTHY_MEMBER))
         == "etcd is fine: 3 of 3 members are healthy."
     )
     shared_cluster_report = build_health_report("healthy", *5 * [HEALTHY_MEMBER])
-    assert (
-        summary.format_health_headline("etcd", shared_cluster_report)
-        == "etcd is fine: 5 of 5 members are healthy."
-    )
-    assert summary.format_health_headline(
-        "etcd", build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, unreachable)
+    assert format_headline(shared_cluster_report) == "etcd is fine: 5 of 5 members are healthy."
+    assert format_headline(
+        build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, unreachable)
     ).startswith("etcd works, but")
-    assert summary.format_health_headline(
-        "etcd", build_health_report("unavailable", HEALTHY_MEMBER, unreachable, unreachable)
-    ).startswith("etcd does not work")
-    assert (
-        summary.format_health_headline("etcd", {"text": ["it cannot be read"]})
-        == "etcd has no health report."
-    )
+    assert format_headline(
+        build_health_report("unavailable", HEALTHY_MEMBER, unreachable, unreachable)
+    ).startswith("It is unknown whether etcd works: 1 of 3")
+    assert format_headline({"text": ["it cannot be read"]}) == "etcd has no health report."
 
 
 def test_joining_or_leaving_members_are_no_problem_during_stack_update() -> None:
-    joining_problems = ("etcd-2 (7e04ec5c02d80128) is in the cluster, and no stack knows it",)
-    changing = summary.drop_transient_problems(
-        {
-            **build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, problems=joining_problems),
-            "wanted": 1,
-        }
-    )
-    assert summary.format_health_headline("etcd", changing) == "etcd is fine: 2 of 2 members are healthy."
-    assert diagnose_problems(Situation(changing, status="UPDATE_IN_PROGRESS")) == []
-    dead_member_problems = (*joining_problems, "etcd-3 (8e4a9d1c2c6f1b7d): cannot be reached")
-    changing = summary.drop_transient_problems(
-        build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, problems=dead_member_problems)
-    )
-    assert not summary.is_cluster_healthy(changing)
-    assert [problem.text for problem in parse_report_problems(changing, "problems")] == [
-        dead_member_problems[1]
-    ]
-    assert not summary.is_cluster_healthy(
-        summary.drop_transient_problems(
-            build_health_report("unavailable", HEALTHY_MEMBER, problems=joining_problems)
-        )
-    )
+    joining = ("etcd-2 (7e04ec5c02d80128) is in the cluster, and no stack knows it",)
+    report = build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, problems=joining) | {"wanted": 1}
+    assert format_headline(report, status="UPDATE_IN_PROGRESS") == "etcd is fine: 2 of 2 members are healthy."
+    assert diagnose_problems(parse_situation(report, status="UPDATE_IN_PROGRESS")) == []
+    dead = "etcd-3 (8e4a9d1c2c6f1b7d): cannot be reached"
+    situation = parse_situation(report | {"problems": (*joining, dead)}, status="UPDATE_IN_PROGRESS")
+    assert not situation.is_healthy
+    assert [problem.text for problem in situation.lasting_problems] == [dead]
+    assert not parse_situation(report | {"state": "unavailable"}, status="UPDATE_IN_PROGRESS").is_healthy
 
 
 def test_joining_member_is_no_problem_and_is_named_after_its_instance() -> None:
@@ -91,15 +79,16 @@ def test_joining_member_is_no_problem_and_is_named_after_its_instance() -> None:
         "learner": True,
     }
     unstarted = "https://10.0.0.6:2380 (81f77957aa4d7974): it has not started"
-    changing = summary.drop_transient_problems(
-        build_health_report("degraded", HEALTHY_MEMBER, joining, problems=(unstarted,))
+    changing = build_health_report("degraded", HEALTHY_MEMBER, joining, problems=(unstarted,))
+    assert (
+        format_headline(changing, status="UPDATE_IN_PROGRESS")
+        == "etcd works, and its members are changing: 1 of 2 members are healthy."
     )
-    assert summary.format_health_headline("etcd", changing) == "etcd is fine: 1 of 2 members are healthy."
     instances = [
         MemberInstance("etcd-1", "10.0.0.5", "i-1", "running"),
         MemberInstance("etcd-2", "10.0.0.6", "i-2", "running"),
     ]
-    assert {line.split()[0] for line in summary.format_member_table(changing, instances)} == {
+    assert {line.split()[0] for line in summary.format_member_table(parse_report(changing), instances)} == {
         "member",
         "etcd-1",
         "etcd-2",
@@ -115,26 +104,30 @@ def test_status_lists_members_with_outdated_settings(outputs: dict[str, str]) ->
 
 def test_deletion_that_the_function_would_refuse_is_refused_before_confirmation() -> None:
     assert "etcd-resize repair" in summary.find_reason_final_snapshot_would_fail(
-        {**build_health_report("degraded"), "recovering": True}, []
+        parse_report({"recovering": True}), []
     )
     assert "etcd-resize restart etcd-2" in summary.find_reason_final_snapshot_would_fail(
-        build_health_report("unavailable"), ["etcd-2"]
+        parse_report(build_health_report("unavailable")), ["etcd-2"]
     )
-    assert not summary.find_reason_final_snapshot_would_fail(build_health_report("degraded"), ["etcd-2"])
-    assert not summary.find_reason_final_snapshot_would_fail(build_health_report("unavailable"), [])
+    assert not summary.find_reason_final_snapshot_would_fail(
+        parse_report(build_health_report("degraded")), ["etcd-2"]
+    )
+    assert not summary.find_reason_final_snapshot_would_fail(
+        parse_report(build_health_report("unavailable")), []
+    )
 
 
 def test_deleting_unavailable_cluster_warns_that_no_final_snapshot_is_taken() -> None:
     """The instances may only be stopped, and still have the data."""
     assert summary.describe_whether_deletion_takes_snapshot(
-        build_health_report("degraded")
-    ) == summary.describe_whether_deletion_takes_snapshot({})
-    assert summary.describe_whether_deletion_takes_snapshot({}).startswith(
+        parse_report(build_health_report("degraded"))
+    ) == summary.describe_whether_deletion_takes_snapshot(parse_report({}))
+    assert summary.describe_whether_deletion_takes_snapshot(parse_report({})).startswith(
         "stays, and gets a last snapshot. No client is stopped"
     )
     assert (
         "no last snapshot, because the cluster does not answer"
-        in summary.describe_whether_deletion_takes_snapshot(build_health_report("unavailable"))
+        in summary.describe_whether_deletion_takes_snapshot(parse_report(build_health_report("unavailable")))
     )
 
 
@@ -144,7 +137,7 @@ def test_member_table_shows_instances_with_and_without_a_member() -> None:
         MemberInstance("etcd-2", "10.0.0.6", "i-2", "stopped"),
     ]
     heading, first, second = summary.format_member_table(
-        build_health_report("degraded", HEALTHY_MEMBER), instances
+        parse_report(build_health_report("degraded", HEALTHY_MEMBER)), instances
     )
     assert heading.split() == ["member", "etcd", "database", "image", "zone", "address", "instance"]
     assert first.split() == [
@@ -167,7 +160,7 @@ def test_the_table_of_members_shows_the_zone_and_fits_into_100_columns() -> None
         "etcd-1", "10.0.128.113", "i-0123456789abcdef0", "running", zone="ap-southeast-2a"
     )
     member = HEALTHY_MEMBER | {"endpoint": "https://10.0.128.113:2379"}
-    lines = summary.format_member_table(build_health_report("healthy", member), [instance])
+    lines = summary.format_member_table(parse_report(build_health_report("healthy", member)), [instance])
     assert "ap-southeast-2a" in lines[1]
     assert max(map(len, lines)) <= 100
 
@@ -185,18 +178,9 @@ def test_member_table_shows_image_age_and_whether_a_newer_image_exists(
     changes: dict[str, object], shown: str
 ) -> None:
     heading, line = summary.format_member_table(
-        build_health_report("healthy", {**HEALTHY_MEMBER, **changes}), []
+        parse_report(build_health_report("healthy", {**HEALTHY_MEMBER, **changes})), []
     )
     assert line[heading.index("image") : heading.index("address")].strip() == shown
-
-
-def test_unhealthy_voters_are_listed_without_learners() -> None:
-    down = HEALTHY_MEMBER | {"name": "etcd-2", "healthy": False}
-    learner = HEALTHY_MEMBER | {"name": "etcd-3", "healthy": False, "learner": True}
-    assert summary.list_unhealthy_voters(build_health_report("degraded", HEALTHY_MEMBER, down, learner)) == [
-        "etcd-2"
-    ]
-    assert summary.list_unhealthy_voters({"text": ["no report"]}) == []
 
 
 @pytest.mark.parametrize(("after", "warned"), [(2, True), (3, False), (4, True), (5, False)])

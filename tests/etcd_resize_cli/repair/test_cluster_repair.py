@@ -7,10 +7,11 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.model.membership import ClusterView, Health, Member
-from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize.planning.assessment import assess_view
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from tests.etcd_resize_cli.diagnosis.test_slow_members import SLOW_READ, build_report
+from tests.support.situations import parse_situation
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
 FOLLOWS_SECOND = Health(serving=True, reachable=True, leader=2)
@@ -24,11 +25,12 @@ def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[
     )
     gateway = Mock(view=lambda: ClusterView(1, members, has_quorum=True))
     report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
-    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), Situation(report))
+    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), parse_situation(report))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             cluster_repair, "ClusterConnection", lambda *_: Mock(connect_to_cluster=lambda: gateway)
         )
+        patch.setattr(cluster_repair, "fetch_health_report", lambda *_: assess_view(gateway.view()).report)
         repair.perform()
     return [tuple(member.id for member in call.args) for call in gateway.move_leader.call_args_list]
 
@@ -43,5 +45,5 @@ def test_leadership_stays_if_another_member_was_elected_during_the_confirmation(
 
 
 def test_transfer_is_refused_if_the_other_voters_have_stopped_responding() -> None:
-    with pytest.raises(CommandError, match="no other voter responds"):
+    with pytest.raises(CommandError, match="no other voter can take over"):
         repair_slow_leader(FOLLOWS_FIRST, SILENT, SILENT)

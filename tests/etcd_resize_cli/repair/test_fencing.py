@@ -11,6 +11,7 @@ from botocore.exceptions import WaiterError
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
 from etcd_resize.model.specs import TERMINATED, Ec2Status
 from etcd_resize.planning.fencing import (
@@ -18,13 +19,13 @@ from etcd_resize.planning.fencing import (
     list_instances_to_fence,
     prune_unstopped_instances,
 )
+from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud import instance_power
-from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
 from tests.etcd_resize_cli.repair.test_recovery import (
     count_writes,
     create_stack,
@@ -34,6 +35,7 @@ from tests.etcd_resize_cli.repair.test_recovery import (
 )
 from tests.support.recovery_stacks import request_recovery
 from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.situations import parse_situation
 
 
 def lose_zone(world: SimulatedStack, *numbers: int) -> None:
@@ -196,11 +198,11 @@ def test_restart_without_a_quorum_refuses_the_members_that_a_recovery_has_abando
     lose_zone(world, 2, 3)
     run_repair(world, "etcd-2", "etcd-3")
     world.set_power(get_instance(world, 1), is_powered=False)
-    report = SimulatedOperations(world).fetch_health_report()
-    refusal = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3"])
+    assessment = SimulatedOperations(world).assess_cluster()
+    refusal = plan_next_restart(assessment, ["etcd-1", "etcd-2", "etcd-3"])
     assert isinstance(refusal, RestartRefusal)
-    assert refusal.reason.startswith("etcd-2 etcd-3: left behind")
-    assert plan_next_restart(report, ["etcd-1"], stopped=["etcd-1"]) == RestartBatch(("etcd-1",))
+    assert refusal.reason.startswith("etcd-2: left behind")
+    assert plan_next_restart(assessment, ["etcd-1"]) == RestartBatch([assessment.members[0]])
 
 
 def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
@@ -217,7 +219,9 @@ def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
     instances = [
         MemberInstance(f"etcd-{number}", "", f"i-{number}", "running", zone="b") for number in (2, 3)
     ]
-    situation = Situation({"has_quorum": False, "unstopped": ["i-2", "i-3"]}, instances, failed_zones={"b"})
+    situation = parse_situation(
+        {"has_quorum": False, "unstopped": ["i-2", "i-3"]}, instances, failed_zones={"b"}
+    )
     (repair,) = fencing.plan_stopping_abandoned_instances(Mock(), situation)
     repair.perform()
     assert timeouts == dict.fromkeys(("i-2", "i-3"), fencing.FAILED_ZONE_STOP_TIMEOUT_SECONDS)

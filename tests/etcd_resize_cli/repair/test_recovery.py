@@ -19,10 +19,14 @@ from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import findings
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, progress
-from etcd_resize_cli.repair.recovery import QUORUM_TIMEOUT_SECONDS, Recovery
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support import events
@@ -143,7 +147,10 @@ def test_release_0_6_preview_does_not_hide_unknown_data(monkeypatch: pytest.Monk
         repair(world)
     assert [request.get("check") for request in requests] == [True]
     assert (
-        Recovery(SimulatedOperations(world), give_up=["etcd-1"]).recover_quorum({"recovering": True}) == "all"
+        Recovery(SimulatedOperations(world), give_up=["etcd-1"]).recover_quorum(
+            parse_report({"recovering": True})
+        )
+        == "all"
     )
 
 
@@ -156,6 +163,8 @@ def test_snapshot_is_offered_after_a_damaged_database(*, accepts_loss: bool) -> 
     prompts = list[str]()
 
     def answer(prompt: str) -> bool:
+        if "quorum is unknown" in prompt:
+            return True
         prompts.append(prompt)
         return accepts_loss or len(prompts) == 1
 
@@ -279,13 +288,13 @@ def test_slow_leader_is_replaced_with_a_deleted_member_stack_instead_of_its_wait
     world.deleted_resources.append(build_member_stack(5))
     observe_cluster = SimulatedOperations.observe_cluster
 
-    def observe_slow_leader(operations: SimulatedOperations) -> findings.Situation:
+    def observe_slow_leader(operations: SimulatedOperations) -> Situation:
         situation = observe_cluster(operations)
         if world.deleted_resources:
-            members = {member["name"]: member for member in situation.report["members"]}
-            assert members["etcd-1"]["leader"]
-            members["etcd-1"]["read_seconds"] = 0.9
-            members["etcd-2"].update(healthy=False, read_seconds=0.9)
+            leader, follower, *others = situation.report.members
+            assert leader.leader
+            slow = (replace(leader, read_seconds=0.9), replace(follower, healthy=False, read_seconds=0.9))
+            return replace(situation, report=replace(situation.report, members=(*slow, *others)))
         return situation
 
     monkeypatch.setattr(SimulatedOperations, "observe_cluster", observe_slow_leader)
@@ -321,7 +330,7 @@ def test_repair_is_not_suggested_for_a_revocation_list_that_a_firewall_blocks() 
     get_host(world, 2).is_firewalled = True
     world.destroy(get_instance(world, 3))
     assert "Unfinished" in invoke_action(world, "revoke", "orders")
-    problems = findings.diagnose_problems(SimulatedOperations(world).observe_cluster())
+    problems = diagnose_problems(SimulatedOperations(world).observe_cluster())
     assert "revocation" in {problem.kind for problem in problems}
     assert findings.choose_next_command(problems) == ""
 
@@ -434,7 +443,7 @@ def test_one_unwritable_disk_does_not_block_a_recovery(
     world.synchronize()
     recovery = Recovery(SimulatedOperations(world))
     if command == "repair":
-        assert recovery.recover_quorum({"recovering": True}) == "etcd-1, etcd-2"
+        assert recovery.recover_quorum(parse_report({"recovering": True})) == "etcd-1, etcd-2"
     else:
         assert recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False) == "etcd-1, etcd-2"
     assert (host.is_powered, count_writes(world)) == (False, 2 if command == "repair" else 1)
@@ -481,7 +490,10 @@ def test_repair_does_not_wait_for_members_that_cannot_start(
     host.database = replace(host.database, is_damaged=True)
     world.synchronize()
     report_on_all_instances(monkeypatch, world, **evidence)
-    operations, started_at = SimulatedOperations(world, lambda _: False), world.clock.now
+    operations, started_at = (
+        SimulatedOperations(world, lambda prompt: "quorum is unknown" in prompt),
+        world.clock.now,
+    )
     with pytest.raises(CommandError, match="nothing was changed"):
         RepairWorkflow(operations).run()
     assert (world.clock.now - started_at >= QUORUM_TIMEOUT_SECONDS) == waits

@@ -14,8 +14,11 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.health_history import PlannedRestarts
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import HealthReport
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.trends import select_recent_restarts
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
@@ -27,6 +30,7 @@ class FakeCluster:
 
     down: set[str] = field(default_factory=set)
     lacking_list: set[str] = field(default_factory=set)
+    down_state: str = "stopped"
     may_invoke_provider: bool = True
     may_write_bucket: bool = True
     calls: list[str] = field(default_factory=list)
@@ -43,19 +47,27 @@ class FakeCluster:
             raise ClientError({"Error": {"Code": "AccessDenied"}}, "PutObject")
         self.objects[request["Key"]] = request["Body"]
 
-    def build_report(self, *_: object) -> dict[str, Any]:
+    def build_report(self, *_: object) -> HealthReport:
         members = [
-            {"id": name, "name": name, "learner": False, "healthy": name not in self.down}
+            {"id": name, "name": name, "endpoint": name, "healthy": name not in self.down}
             for name in ("etcd-1", "etcd-2", "etcd-3")
         ]
         problems = [{"kind": "revocation", "text": f"{name} lacks the list"} for name in self.lacking_list]
         findings = {"problems": problems, "warnings": []}
-        return {
-            "state": "degraded",
-            "has_quorum": len(self.down) < 2,
-            "members": members,
-            "findings": findings,
-        }
+        return parse_report(
+            {
+                "state": "degraded",
+                "has_quorum": len(self.down) < 2,
+                "members": members,
+                "findings": findings,
+            }
+        )
+
+    def list_instances(self, *_: object, **__: object) -> list[MemberInstance]:
+        return [
+            MemberInstance(name, name, name, self.down_state if name in self.down else "running")
+            for name in ("etcd-1", "etcd-2", "etcd-3")
+        ]
 
     def restart_instance(self, _: object, name: str, __: object) -> None:
         self.calls.append(f"restart {name}")
@@ -83,7 +95,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
     monkeypatch.setattr(procedure, "invoke_function", fake.send_list)
-    monkeypatch.setattr(procedure.members, "get_instance_id", lambda _, __, name: name)
+    monkeypatch.setattr(procedure.members, "list_instances", fake.list_instances)
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)
     return fake
 
@@ -127,14 +139,14 @@ def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:
 def test_restart_without_a_view_continues_although_the_first_member_finds_no_quorum(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
 ) -> None:
-    def fetch_report(*_: object) -> dict[str, Any]:
+    def fetch_report(*_: object) -> HealthReport:
         report = cluster.build_report()
-        return report if is_ever_visible and report["has_quorum"] else {"state": "unavailable", "members": []}
+        return report if is_ever_visible and report.has_quorum else HealthReport(state="unavailable")
 
     cluster.down = {"etcd-1", "etcd-2", "etcd-3"}
     monkeypatch.setattr(procedure, "fetch_health_report", fetch_report)
     monkeypatch.setattr(procedure, "poll_until", lambda condition, _: condition())
-    monkeypatch.setattr(procedure.members, "list_instances", lambda *_: [])
+    cluster.down_state = "running"
     if is_ever_visible:
         assert "etcd-1, etcd-2: healthy." in cluster.restart("etcd-1", "etcd-2", "etcd-3", tls="off")
     else:

@@ -13,7 +13,7 @@ import pytest
 from etcd_resize.engine.stack import Stack
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.report import HealthReport
+from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.membership import build_peer_url, parse_host
 from etcd_resize.planning.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
@@ -24,11 +24,11 @@ from tests.support.process_stack import create_services_for_cluster
 pytestmark = pytest.mark.integration
 
 
-def create_checker(cluster: UnmanagedCluster) -> Callable[[], HealthReport]:
+def create_checker(cluster: UnmanagedCluster) -> Callable[[], HealthCheck]:
     """Return a function that runs the health check of a stack which owns this cluster."""
     services = create_services_for_cluster(cluster)
 
-    def check() -> HealthReport:
+    def check() -> HealthCheck:
         report = check_cluster_health(Stack(services, STATE_PREFIX))
         assert report
         return report

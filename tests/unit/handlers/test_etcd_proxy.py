@@ -187,7 +187,7 @@ def test_removal_is_refused_if_remaining_member_hangs() -> None:
     environment.etcd.hidden = {view.members[0].id}
     with pytest.raises(
         Retryable,
-        match=r"cannot remove m3 .*: the cluster would have no quorum, as 1 of 2 voting members would answer",
+        match=r"without m3 .* the cluster would have no quorum: 1 of 2 voting members would answer",
     ):
         gateway.remove(view.members[2])
     assert environment.etcd.history == []
@@ -206,7 +206,7 @@ def test_hanging_learner_is_not_promoted() -> None:
     environment.clock.now += 1
     with pytest.raises(
         Retryable,
-        match=r"cannot promote m4 .*: the cluster would have no quorum, as 2 of 4 voting members would answer",
+        match=r"with m4 as a voter the cluster would have no quorum: 2 of 4 voting members would answer",
     ):
         gateway.promote(learner)
     environment.etcd.hidden = {environment.etcd.members[0].id}

@@ -16,13 +16,9 @@ import pytest
 
 from etcd_resize.handlers import health
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.report import (
-    build_metrics,
-    compute_max_snapshot_age,
-    format_report_lines,
-    select_metrics_needed_by_alarms,
-    serialize_report,
-)
+from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
+from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
+from etcd_resize.maintenance.report.warnings import compute_max_snapshot_age
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
 from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS
 from etcd_resize_cli.cloud import monitoring, resource_inventory, stacks
@@ -30,14 +26,15 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
-from etcd_resize_cli.diagnosis.summary import format_health_headline
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.subcommands import status as status_command
 from tests.support.events import STATE_PREFIX
 from tests.support.failure_scenarios import MonitoredStack, format_problems
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
+from tests.support.situations import format_headline, parse_situation
 
 QUOTA_BYTES = int(ETCD_DEFAULTS["QuotaBackendBytes"])
 
@@ -88,7 +85,7 @@ def test_size_mismatch_after_rollback_that_skipped_cluster_is_reported(
         "degraded",
         [f"{size} members are wanted, and 3 are there"],
     )
-    assert choose_next_command(diagnose_problems(Situation(report))) == "etcd-resize replace etcd-2"
+    assert choose_next_command(diagnose_problems(parse_situation(report))) == "etcd-resize replace etcd-2"
     world.stacks.stack = replace(world.stacks.stack, status="UPDATE_IN_PROGRESS")
     assert world.build_health_report().state == "healthy", "a resize has begun"
 
@@ -469,8 +466,7 @@ def test_rejected_etcd_user_is_reported_as_access_problem(world: MonitoredStack)
     )
     assert world.collect_cluster_metrics()["HasLeader"] == 0  # The leader is unknown, so the alarm fires.
     assert (
-        format_health_headline("etcd", serialize_report(report))
-        == "etcd works, but its functions have no access to etcd."
+        format_headline(serialize_report(report)) == "etcd works, but its functions have no access to etcd."
     )
 
 
@@ -481,7 +477,7 @@ def test_missing_snapshot_permission_degrades_cluster(world: MonitoredStack) -> 
     assert (report.state, format_problems(report.problems)) == ("degraded", (world.etcd.forbidden,))
     assert all(member.healthy for member in report.members)
     assert world.etcd.forbidden in [
-        finding.text for finding in diagnose_problems(Situation(serialize_report(report)))
+        finding.text for finding in diagnose_problems(parse_situation(serialize_report(report)))
     ]
 
 
@@ -521,7 +517,9 @@ def test_status_command_changes_nothing(
         for _ in range(2):
             assert (
                 status_command.run(
-                    Account("eu-central-1"), "etcd", Namespace(json=False, by_prefix=False, parameters=False)
+                    Account("eu-central-1"),
+                    "etcd",
+                    Namespace(json=False, by_prefix=False, parameters=False, wait=0),
                 )
                 == 1
             )

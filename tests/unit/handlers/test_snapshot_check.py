@@ -13,12 +13,9 @@ from etcd_resize.etcd import releases
 from etcd_resize.handlers import snapshot_check
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.snapshot_check import verify_newest_snapshot_and_store_result
-from etcd_resize.maintenance.report import (
-    MAX_CHECK_AGE_HOURS,
-    HealthReport,
-    build_metrics,
-    select_metrics_needed_by_alarms,
-)
+from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
+from etcd_resize.maintenance.report.results import HealthCheck
+from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
 from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
 from etcd_resize.planning import check_memory, housekeeping
@@ -155,7 +152,7 @@ def test_report_warns_about_failed_or_overdue_check() -> None:
     world = FakeStack()
     world.create_cluster(3)
 
-    def report(limit: float | None = MAX_CHECK_AGE_SECONDS) -> HealthReport:
+    def report(limit: float | None = MAX_CHECK_AGE_SECONDS) -> HealthCheck:
         report = check_cluster_health(world.stack(), max_check_age=limit)
         assert report
         return report

@@ -15,16 +15,17 @@ from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.maintenance.report import build_metrics, select_metrics_needed_by_alarms, serialize_report
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning import clients
 from etcd_resize.planning.users import UserAccount
-from etcd_resize_cli.diagnosis.summary import format_health_headline
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
+from tests.support.situations import format_headline
 from tests.unit.maintenance.test_offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
 from tests.unit.maintenance.test_renewal import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
 from tests.unit.resources.test_cluster_crashes import CrashInjector, Killed
@@ -400,7 +401,7 @@ def test_clients_with_the_same_problem_share_one_warning_and_the_headline_counts
     report = check_cluster_health(world.stack())
     assert report
     assert (
-        format_health_headline("etcd", serialize_report(report))
+        format_headline(serialize_report(report))
         == "etcd works, but 2 clients cannot connect: 1 of 1 members are healthy."
     )
 

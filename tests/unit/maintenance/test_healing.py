@@ -11,7 +11,7 @@ from etcd_resize.aws import Forbidden
 from etcd_resize.errors import Problem
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
-from etcd_resize.maintenance.report import AutomationStatus
+from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import Outage, StackDescription
@@ -134,7 +134,8 @@ def test_no_healing_without_quorum(size: int) -> None:
     if size == 3:
         down = f"{cluster.find_member(1).label}, {cluster.find_member(2).label}"
         assert step == (
-            f"wait: the cluster has no quorum: 1 of 3 voting members answer, and 2 must; start {down}"
+            "wait: as far as the functions can see, the cluster has no quorum:"
+            f" 1 of 3 voting members answer, and 2 must; start {down}"
         )
     else:
         assert step.startswith("wait: ")

@@ -10,13 +10,9 @@ import pytest
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import replace_outdated_members_if_due
-from etcd_resize.maintenance.report import (
-    AutomationStatus,
-    build_metrics,
-    format_report_lines,
-    select_metrics_needed_by_alarms,
-    serialize_report,
-)
+from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
+from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
+from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import RefreshRecord, StackDescription

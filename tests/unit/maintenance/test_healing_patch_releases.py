@@ -7,7 +7,8 @@ import pytest
 from etcd_resize.etcd import releases
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import replace_outdated_members_if_due
-from etcd_resize.maintenance.report import AutomationStatus, format_report_lines, serialize_report
+from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
+from etcd_resize.maintenance.report.results import AutomationStatus
 from tests.support.failure_scenarios import format_problems
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack

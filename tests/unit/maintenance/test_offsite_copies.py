@@ -15,7 +15,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.maintenance.report import build_metrics
+from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model.specs import RestoreSnapshot
 from tests.support.events import STATE_PREFIX
 from tests.support.failure_scenarios import format_problems

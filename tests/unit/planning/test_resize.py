@@ -518,7 +518,7 @@ def test_no_member_is_removed_without_quorum(goal: DesiredState) -> None:
         build_view(build_member(1), build_member(2, up=False), build_member(3, up=False), learner),
         waited,
     )
-    assert step.startswith("wait: the cluster has no quorum")
+    assert step.startswith("wait: as far as the functions can see, the cluster has no quorum")
 
 
 # --- leaving ---
@@ -600,7 +600,9 @@ def test_shrink_checks_quorum_for_each_removal() -> None:
         " and 3 must; start m4"
     )
     lost = build_view(build_member(1), build_member(2, up=False), build_member(3, up=False))
-    assert plan_steps(build_goal(1, added=3), lost)[0].startswith("wait: the cluster has no quorum")
+    assert plan_steps(build_goal(1, added=3), lost)[0].startswith(
+        "wait: as far as the functions can see, the cluster has no quorum"
+    )
 
 
 def test_the_last_voter_is_never_removed() -> None:

@@ -30,6 +30,7 @@ from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMIN
 from etcd_resize.planning.recovery import parse_snapshot_time
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis import findings
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
@@ -342,7 +343,7 @@ class RecoveryStateMachine(ResizeStateMachine):
         while not RepairOutcome(
             situation := SimulatedOperations(self.world).observe_cluster(), has_acted=False
         ).is_complete:
-            command = findings.choose_next_command(findings.diagnose_problems(situation))
+            command = findings.choose_next_command(diagnose_problems(situation))
             needs_user = any(host.is_firewalled or host.is_disk_full for host in self.world.hosts.values())
             if needs_user and (not command or FIREWALL_ADVICE in error):
                 self.fix_disks_and_firewalls()

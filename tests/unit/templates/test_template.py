@@ -23,14 +23,14 @@ from etcd_resize.cloudformation.request import (
 from etcd_resize.engine.executor import MAX_ATTEMPTS
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.instance_files import AGENT_PORT
-from etcd_resize.maintenance.report import (
+from etcd_resize.maintenance.report.metrics import (
     ALWAYS_SENT_METRIC,
     LOWER_ALARM_THRESHOLDS,
     UPPER_ALARM_THRESHOLDS,
-    Observations,
     build_metrics,
-    build_report,
 )
+from etcd_resize.maintenance.report.results import Observations
+from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import STACK_MANAGED_VARIABLES

@@ -10,17 +10,15 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.instances import MemberInstance
 from etcd_resize_cli.cloud import power_failures
 from etcd_resize_cli.cloud.power_failures import PowerFailure
 from etcd_resize_cli.cloud.stack_failures import StackFailure
-from etcd_resize_cli.diagnosis.findings import (
-    MemberInstance,
-    Situation,
-    choose_next_command,
-    diagnose_problems,
-)
+from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.members import parse_state_transition_time
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones.findings import (
     ZoneObservations,
     diagnose_failed_zones,
@@ -29,6 +27,7 @@ from etcd_resize_cli.diagnosis.zones.findings import (
 )
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
 from tests.support.failure_scenarios import MonitoredStack
+from tests.support.situations import parse_situation
 from tests.support.zone_layouts import build_layout
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
@@ -55,7 +54,7 @@ def build_situation(layout: Layout, *down: int, **instance_fields: Any) -> Situa
         for managed in report["managed"]
         for name in [managed["name"]]
     ]
-    return Situation(report, instances, parameters=layout.parameters)
+    return parse_situation(report, instances, parameters=layout.parameters)
 
 
 def advise(situation: Situation, layout: Layout | None, **evidence: Any) -> tuple[str, str]:

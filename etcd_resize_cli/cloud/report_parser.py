@@ -1,4 +1,4 @@
-"""Read the problems in a health report of release 0.5 or earlier, which contains only messages.
+"""Parse the health report of any release. Up to release 0.5, it has its problems only as messages.
 
 The messages of those releases can no longer change, and no other module parses them. This module does no I/O.
 """
@@ -7,9 +7,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind
+from etcd_resize.model.report import (
+    HealthReport,
+    ReportedFindings,
+)
+from etcd_resize.model.serialization import from_dict
 
 _MEMBER_LABEL_PATTERN = r"\S+ \((\w+)\)"
 _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
@@ -34,18 +40,19 @@ _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
 """The pattern of each legacy message, with the kind of its problem and the command that fixes it."""
 
 
-def parse_legacy_problems(report: Mapping[str, Any], *sections: str) -> list[Problem]:
-    """Convert the plain messages in a health report of release 0.5 or earlier into ``Problem`` objects.
-
-    ``sections`` names the parts of the report to read: ``problems``, ``warnings``, or both.
-    """
+def parse_report(document: Mapping[str, Any]) -> HealthReport:
+    """Parse the response of a health function. Raise MalformedRecord if a value has the wrong type."""
+    report = from_dict(HealthReport, document)
+    if "findings" in document:
+        return report
+    activities = {"healing": report.healing, "refreshing": report.refreshing}
     steps = [
-        f"{name}: {activity}"
-        for name in ("healing", "refreshing")
-        if (activity := report.get(name, "off")) not in {"", "off"}
+        Problem("automatic", f"{name}: {step}")
+        for name, step in activities.items()
+        if step not in {"", "off"}
     ]
-    texts = {"problems": report.get("problems", ()), "warnings": (*report.get("warnings", ()), *steps)}
-    return [_parse_legacy_message(text) for section in sections for text in texts[section]]
+    problems, warnings = (map(_parse_legacy_message, texts) for texts in (report.problems, report.warnings))
+    return replace(report, findings=ReportedFindings((*problems,), (*warnings, *steps)))
 
 
 def _parse_legacy_message(text: str) -> Problem:

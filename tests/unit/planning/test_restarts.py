@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.planning.links import PeerLinks
-from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
+from etcd_resize.planning.assessment import assess_cluster
+from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
+from etcd_resize_cli.cloud.report_parser import parse_report
 
 
 def build_report(
@@ -18,7 +22,13 @@ def build_report(
     """Build a health report. A ``slow`` member responds but is not healthy, and ``cut`` lists the broken links."""
     numbers = range(1, size + 1)
     members = [
-        {"id": f"a{n}", "name": f"etcd-{n}", "learner": False, "healthy": n not in {*down, *slow}}
+        {
+            "id": f"a{n}",
+            "name": f"etcd-{n}",
+            "endpoint": f"http://10.0.0.{n}",
+            "reachable": n not in down,
+            "healthy": n not in {*down, *slow},
+        }
         for n in numbers
     ]
     links = PeerLinks(
@@ -33,18 +43,30 @@ def build_report(
     return {"state": state, "has_quorum": has_quorum, "members": members, "links": to_dict(links)}
 
 
+def plan(report: dict[str, Any], names: Sequence[str], stopped: Collection[str] = ()) -> Any:
+    """Plan the next restart, and return a batch with the names of its members."""
+    instances = [
+        MemberInstance(name, f"10.0.0.{name[-1]}", name, "stopped" if name in stopped else "running")
+        for name in names
+    ]
+    decision = plan_next_restart(assess_cluster(parse_report(report), instances, names), names)
+    if isinstance(decision, RestartRefusal):
+        return decision
+    return replace(decision, members=tuple(member.name for member in decision.members))
+
+
 def get_refusal(report: dict[str, Any], *names: str) -> str:
-    decision = plan_next_restart(report, names)
+    decision = plan(report, names)
     assert isinstance(decision, RestartRefusal)
     return decision.reason
 
 
 def test_healthy_members_restart_one_at_a_time() -> None:
-    assert plan_next_restart(build_report(5), ["etcd-2", "etcd-1"]) == RestartBatch(("etcd-2",))
+    assert plan(build_report(5), ["etcd-2", "etcd-1"]) == RestartBatch(("etcd-2",))
 
 
 def test_members_that_are_down_restart_first_and_together() -> None:
-    decision = plan_next_restart(build_report(5, down={4, 5}), ["etcd-1", "etcd-4", "etcd-5"])
+    decision = plan(build_report(5, down={4, 5}), ["etcd-1", "etcd-4", "etcd-5"])
     assert decision == RestartBatch(("etcd-4", "etcd-5"))
 
 
@@ -62,21 +84,22 @@ def test_only_link_between_two_members_is_not_restarted(slow: set[int]) -> None:
 
 
 def test_member_with_a_broken_link_may_restart() -> None:
-    assert plan_next_restart(build_report(3, cut=[(2, 3)]), ["etcd-2"]) == RestartBatch(("etcd-2",))
+    assert plan(build_report(3, cut=[(2, 3)]), ["etcd-2"]) == RestartBatch(("etcd-2",))
 
 
 def test_broken_link_is_tolerated_if_another_member_can_lead() -> None:
-    assert plan_next_restart(build_report(5, cut=[(2, 3)]), ["etcd-1"]) == RestartBatch(("etcd-1",))
+    assert plan(build_report(5, cut=[(2, 3)]), ["etcd-1"]) == RestartBatch(("etcd-1",))
 
 
 def test_unhealthy_members_that_still_vote_restart_one_at_a_time() -> None:
-    decision = plan_next_restart(build_report(3, slow={2, 3}), ["etcd-2", "etcd-3"])
-    assert decision == RestartBatch(("etcd-2",))
+    decision = plan(build_report(3, slow={2, 3}), ["etcd-2", "etcd-3"])
+    assert decision.members == ("etcd-2",)
+    assert "may be unable to write" in decision.warning
 
 
 @pytest.mark.parametrize("size", [1, 2])
 def test_small_cluster_restarts_with_a_warning(size: int) -> None:
-    decision = plan_next_restart(build_report(size), [f"etcd-{n + 1}" for n in range(size)])
+    decision = plan(build_report(size), [f"etcd-{n + 1}" for n in range(size)])
     assert isinstance(decision, RestartBatch)
     assert decision.members == ("etcd-1",)
     assert "Clients cannot write meanwhile" in decision.warning
@@ -84,12 +107,12 @@ def test_small_cluster_restarts_with_a_warning(size: int) -> None:
 
 def test_all_members_restart_together_without_a_quorum() -> None:
     names = ("etcd-1", "etcd-2", "etcd-3")
-    assert plan_next_restart(build_report(3, slow={1}, down={2, 3}), names) == RestartBatch(names)
+    assert plan(build_report(3, slow={1}, down={2, 3}), names, stopped=["etcd-3"]) == RestartBatch(names)
 
 
 @pytest.mark.parametrize("report", [{"state": "unavailable", "members": []}, {"text": ["no report"]}])
 def test_members_that_the_functions_cannot_see_restart_one_at_a_time(report: dict[str, Any]) -> None:
-    decision = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3"])
+    decision = plan(report, ["etcd-1", "etcd-2", "etcd-3"])
     assert isinstance(decision, RestartBatch)
     assert decision.members == ("etcd-1",)
     assert "cannot see etcd" in decision.warning
@@ -99,21 +122,25 @@ def test_members_that_are_known_to_be_down_restart_together_without_a_view() -> 
     report = {
         "state": "unavailable",
         "members": [],
-        "causes": [{"kind": "unknown", "member": "etcd-1"}, {"kind": "disk", "member": "etcd-2"}],
+        "causes": [
+            {"kind": "unknown", "text": "", "member": "etcd-1"},
+            {"kind": "disk", "text": "", "member": "etcd-2"},
+        ],
         "evidence": {"etcd-3": {"fatal_error": "walpb: crc mismatch"}},
     }
-    decision = plan_next_restart(report, ["etcd-1", "etcd-2", "etcd-3", "etcd-4"], stopped=["etcd-4"])
+    decision = plan(report, [f"etcd-{number}" for number in range(1, 8)], stopped=["etcd-4"])
     assert decision == RestartBatch(("etcd-2", "etcd-3", "etcd-4"))
 
 
 def test_report_of_release_0_6_is_judged_by_the_number_of_healthy_members() -> None:
     healthy, degraded = build_report(3), build_report(3, down={3})
     del healthy["links"], degraded["links"]
-    decision = plan_next_restart(healthy, ["etcd-1"])
+    decision = plan(healthy, ["etcd-1"])
     assert isinstance(decision, RestartBatch)
     assert decision.members == ("etcd-1",)
-    assert "the other members could not be fully checked" in decision.warning
-    assert plan_next_restart(degraded, ["etcd-3"]) == RestartBatch(("etcd-3",))
+    assert "etcd-2, etcd-3 could not be fully checked" in decision.warning
+    degraded["members"][0]["leader"] = True
+    assert plan(degraded, ["etcd-3"]) == RestartBatch(("etcd-3",))
     assert "no quorum" in get_refusal(degraded, "etcd-1")
 
 
@@ -130,6 +157,12 @@ def test_removed_member_is_not_restarted() -> None:
 def test_links_that_cannot_be_checked_are_named_in_a_warning(field: str) -> None:
     report = build_report(3)
     report["links"][field] = ["a1", "a3"]
-    decision = plan_next_restart(report, ["etcd-1"])
+    decision = plan(report, ["etcd-1"])
     assert isinstance(decision, RestartBatch)
     assert "The connections of etcd-3 could not be fully checked" in decision.warning
+
+
+def test_hidden_member_is_not_restarted_while_another_one_is_stopped() -> None:
+    report = build_report(3, down={2, 3}) | {"has_quorum": True}
+    assert "without etcd-2, the cluster has no quorum" in get_refusal(report, "etcd-2")
+    assert plan(report, ["etcd-2", "etcd-3"], stopped=["etcd-3"]) == RestartBatch(("etcd-3",))

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
-from etcd_resize_cli.diagnosis.summary import drop_transient_problems, find_login_problem, is_cluster_healthy
+from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.summary import find_login_problem
 from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+from tests.support.situations import parse_situation
 
 SCENARIOS_WITHOUT_LEGACY_ADVICE = {
     "client",
@@ -28,10 +31,13 @@ def test_messages_of_release_0_5_are_recognized_or_printed(trouble: str) -> None
     """The functions of release 0.5 write the same messages as the current ones, as test_findings_rewording.py shows."""
     report = build_scenario_report(trouble)
     legacy_report = {name: value for name, value in report.items() if name != "findings"}
-    problems = diagnose_problems(Situation(legacy_report))
-    assert bool(find_login_problem(legacy_report)) == bool(find_login_problem(report))
-    assert is_cluster_healthy(drop_transient_problems(legacy_report)) == is_cluster_healthy(
-        drop_transient_problems(report)
+    problems = diagnose_problems(parse_situation(legacy_report))
+    assert bool(find_login_problem(parse_report(legacy_report))) == bool(
+        find_login_problem(parse_report(report))
+    )
+    assert (
+        parse_situation(legacy_report, status="UPDATE_IN_PROGRESS").is_healthy
+        == parse_situation(report, status="UPDATE_IN_PROGRESS").is_healthy
     )
     if trouble in SCENARIOS_WITHOUT_LEGACY_ADVICE:
         assert {*report["problems"], *report["warnings"]} <= {*map(str, problems)}

@@ -1,0 +1,84 @@
+"""Define the commands that a finding can advise, as values whose preconditions can be checked."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+PROGRAM = "etcd-resize"
+
+
+@dataclass(frozen=True)
+class Subcommand:
+    """Run a subcommand that has no type of its own."""
+
+    words: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Restart:
+    """Restart the instances of these members."""
+
+    members: tuple[str, ...]
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """Return the arguments of the command."""
+        return ("restart", *self.members)
+
+
+@dataclass(frozen=True)
+class Replace:
+    """Replace these members, or all members if none is named."""
+
+    members: tuple[str, ...] = ()
+    parameters: tuple[str, ...] = ()
+    """The stack parameters that change in the same update, as ``NAME=VALUE``."""
+    zone: str = ""
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """Return the arguments of the command."""
+        zone_option = ("--zone", self.zone) if self.zone else ()
+        return ("replace", *(self.members or ["--all"]), *self.parameters, *zone_option)
+
+
+@dataclass(frozen=True)
+class ExternalCommand:
+    """Run another program, such as etcdctl."""
+
+    line: str
+
+
+Action = Subcommand | Restart | Replace | ExternalCommand
+REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment",)), Subcommand(("snapshot",))
+
+
+def format_actions(actions: Iterable[Action], options: str = "") -> str:
+    """Format actions as one line for a shell. ``options`` has the user's global options, such as ``--stack``."""
+    return " && ".join(
+        action.line
+        if isinstance(action, ExternalCommand)
+        else " ".join(filter(None, (PROGRAM, options, *action.words)))
+        for action in actions
+    )
+
+
+def parse_actions(line: str) -> tuple[Action, ...]:
+    """Parse the ``command`` of a ``Problem``, which is the form in which all releases exchange their advice."""
+    return tuple(map(_parse_action, filter(None, line.split(" && "))))
+
+
+def _parse_action(line: str) -> Action:
+    program, *words = line.split(" ")
+    if program != PROGRAM:
+        return ExternalCommand(line)
+    match words:
+        case ["restart", *members]:
+            return Restart(tuple(members))
+        case ["replace", *members, "--zone", zone]:
+            return Replace(tuple(members), zone=zone)
+        case ["replace", *arguments]:
+            names = (word for word in arguments if "=" not in word and word != "--all")
+            return Replace(tuple(names), tuple(word for word in arguments if "=" in word))
+    return Subcommand(tuple(words))

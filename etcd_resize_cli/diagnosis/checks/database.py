@@ -1,0 +1,97 @@
+"""Check for databases that are corrupt, full or nearly full."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from etcd_resize.model.report import HealthReport, ReportedMember
+from etcd_resize.model.specs import ETCD_DEFAULTS
+from etcd_resize.planning.assessment import (
+    Condition,
+)
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.safety import judge_removal
+from etcd_resize_cli.diagnosis import sizing
+from etcd_resize_cli.diagnosis.actions import (
+    DEFRAGMENT,
+    REPAIR,
+    Replace,
+    Subcommand,
+)
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.preconditions import find_obstacle
+from etcd_resize_cli.diagnosis.situation import Situation
+
+MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
+"""Defragmentation is sufficient if the database then uses less than this fraction of its quota.
+
+The value is below ``NEARLY_FULL_FRACTION``, so that the alarm clears.
+"""
+
+
+def check_corruption(situation: Situation) -> Iterator[Finding]:
+    """Report each of etcd's CORRUPT alarms."""
+    for member_id in situation.report.list_affected_members("corrupt"):
+        if not member_id:
+            text = "alarm CORRUPT: the members have different data, and no majority agrees"
+            list_snapshots = Subcommand(("snapshot", "--list"))
+            yield Finding("corrupt", text, "restore one of the snapshots", (list_snapshots,), Severity.OUTAGE)
+            continue
+        members = [member for member in situation.assessment.members if member.id == member_id]
+        text = (
+            f"the data of {members[0].name} differ from those of the others"
+            if members
+            else "a member has left"
+        )
+        verdict = judge_removal(situation.assessment, members)
+        yield Finding(
+            "corrupt",
+            f"alarm CORRUPT: {text}, so clients cannot write",
+            actions=(REPAIR,),
+            severity=Severity.OUTAGE,
+            members=tuple(member.name for member in members),
+            obstacle=verdict.reason if verdict.is_unsafe else "",
+        )
+
+
+def check_database_space(situation: Situation) -> Iterator[Finding]:
+    """Report a database that is full or nearly full, and advise a defragmentation or a larger quota."""
+    report = situation.report
+    is_full = bool(report.select_problems("no-space"))
+    used = max((member.quota_used for member in report.members), default=0.0)
+    if not is_full and used < NEARLY_FULL_FRACTION:
+        return
+    text = f"the database has reached {used:.0%} of its quota. At 100%, clients cannot write"
+    if is_full:
+        text = "alarm NOSPACE: the database is full, so clients can only read and delete"
+    finding = Finding("no-space", text, severity=Severity.OUTAGE if is_full else Severity.WARNING)
+    quota = min(get_quota_bytes(report, member) for member in report.members)
+    # A defragmentation needs all voters, and a lost one cannot be replaced while the database is full.
+    is_deadlocked = is_full and any(
+        voter.condition == Condition.LOST for voter in situation.assessment.voters
+    )
+    if can_defragment_free_enough_space(report) and not is_deadlocked:
+        action = REPAIR if is_full else DEFRAGMENT
+        yield replace(finding, actions=(action,), obstacle=find_obstacle(DEFRAGMENT, situation))
+    elif quota >= sizing.MAX_QUOTA_BYTES:
+        text += ". The quota cannot be larger"
+        yield replace(finding, text=text, remedy="first delete keys", actions=(DEFRAGMENT,))
+    else:
+        yield replace(
+            finding, actions=(Replace(parameters=sizing.suggest_larger_quota(situation.parameters, quota)),)
+        )
+
+
+def can_defragment_free_enough_space(report: HealthReport) -> bool:
+    """Return whether defragmentation would bring the database of every member well below its quota."""
+    return all(
+        member.db_in_use < MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT * get_quota_bytes(report, member)
+        for member in report.members
+    )
+
+
+def get_quota_bytes(report: HealthReport, member: ReportedMember) -> int:
+    """Return the maximum size of a member's database in bytes."""
+    quotas = {managed.address: managed.quota for managed in report.managed}
+    return quotas.get(member.address, int(ETCD_DEFAULTS["QuotaBackendBytes"]))

@@ -1,0 +1,267 @@
+"""Check for members that are down or slow, and for those on which etcd and the stack disagree."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import replace
+
+from etcd_resize.etcd import releases
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.planning.assessment import (
+    AssessedMember,
+    Condition,
+    Role,
+    join_names,
+)
+from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
+from etcd_resize.planning.slowness import describe_slowness
+from etcd_resize_cli.diagnosis import sizing
+from etcd_resize_cli.diagnosis.actions import (
+    REPAIR,
+    Replace,
+    Restart,
+    Subcommand,
+)
+from etcd_resize_cli.diagnosis.findings import Finding
+from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins, find_obstacle
+from etcd_resize_cli.diagnosis.situation import Situation
+
+KINDS_THAT_NEED_REPLACEMENT = {"disk", "port", "crash", "out-of-memory", "partition"}
+"""The causes that a restart of the instance does not remove. systemd already restarts an etcd that has exited."""
+RECENT_RESTART_RANGE_SECONDS = (240.0, 3600.0)
+"""If a member is down although its instance was restarted within this range of time ago, another restart will not
+help."""
+
+
+def check_causes(situation: Situation) -> Iterator[Finding]:
+    """Report the broken links between members, and the reason why each unhealthy member is down.
+
+    A member is left out if another finding gives the reason: its instance does not run, it is slow or cut off, or it
+    waits for the leader.
+    """
+    yield from map(Finding.from_problem, situation.report.select_problems("partition"))
+    explained = {
+        *(
+            instance.member
+            for instance in situation.instances
+            if instance.is_stopped or instance.is_terminated
+        ),
+        *(member.name for member in situation.slowness.delayed),
+    }
+    # While the stack changes, members start and stop without any fault.
+    hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
+    names_by_cause = defaultdict(list)
+    for cause in sorted(situation.report.causes, key=lambda cause: cause.member):
+        if cause.member not in explained and cause.kind not in hidden_kinds:
+            names_by_cause[replace(cause, member="")].append(cause.member)
+    for cause, names in names_by_cause.items():
+        yield Finding(cause.kind, f"{', '.join(names)}: {cause.text}", cause.remedy, members=tuple(names))
+
+
+def find_removable_foreign_members(situation: Situation) -> list[AssessedMember]:
+    """Return the silent members that this stack did not add, and that can safely be removed.
+
+    If the stack has joined an existing cluster, a member that has run before is excluded, because its owner may
+    start it again.
+    """
+    is_joined_cluster = bool(situation.parameters.get("ExistingEndpoints"))
+    members = [
+        member
+        for member in situation.assessment.members
+        if not (member.is_own or member.is_responding or (is_joined_cluster and member.reported.name))
+    ]
+    return [] if judge_removal(situation.assessment, members).is_unsafe else members
+
+
+def check_foreign_members(situation: Situation) -> Iterator[Finding]:
+    """Report each member that this stack did not add, unless it is a healthy voter."""
+    removable, size = find_removable_foreign_members(situation), len(situation.assessment.voters)
+    for member in situation.assessment.members:
+        if member.is_own or (member.is_serving and (member.role == Role.VOTER or situation.is_changing)):
+            continue
+        state = "is not healthy" if member.is_responding else "does not answer"
+        remedy = f"start it again. If it is lost, run etcdctl member remove {member.id}"
+        if member.is_serving:
+            state, remedy = "is a learner", f"run etcdctl member promote {member.id}, or remove it"
+        text = f"{member.name} ({member.id}) {state}, and the stack has not added it"
+        if member.role == Role.VOTER and (needed := compute_quorum_size(size)) > compute_quorum_size(
+            size - 1
+        ):
+            text += f". Because of it, a quorum needs {needed} members, and not {needed - 1}"
+        finding = Finding("foreign", text, remedy, members=(member.name,))
+        yield replace(finding, remedy="", actions=(REPAIR,)) if member in removable else finding
+
+
+def check_restartable_members(situation: Situation) -> Iterator[Finding]:
+    """Report the members that are down, and that a restart of their instances may bring back."""
+    if down := [member for member in _list_down_members(situation) if not _is_restart_futile(member)]:
+        names = tuple(dict.fromkeys(member.name for member in down))
+        safe = tuple(name for name in names if not find_obstacle(Restart((name,)), situation))
+        text = ". ".join(map(_describe_failure, down))
+        yield Finding("unhealthy", text, actions=(Restart(safe or names),), members=names)
+
+
+def _list_down_members(situation: Situation) -> list[AssessedMember]:
+    """Return the stack's members that etcd lists, and that neither serve, nor are merely slow or joining.
+
+    A member that should have left counts only while the quorum may need it.
+    """
+    needs_all = judge_removal(situation.assessment, situation.assessment.unhealthy_voters).is_unsafe
+    return [
+        member
+        for member in situation.assessment.members
+        if member.reported.id
+        and member.is_own
+        and (member.is_wanted or needs_all or situation.is_changing)
+        and not (member.is_serving or member in situation.slowness.delayed)
+        and not (situation.is_changing and member.role == Role.LEARNER)
+    ]
+
+
+def _is_restart_futile(member: AssessedMember) -> bool:
+    """Return whether a restart cannot bring a member back, or has not brought it back."""
+    if member.condition == Condition.LOST or (
+        member.cause and member.cause.kind in KINDS_THAT_NEED_REPLACEMENT
+    ):
+        return True
+    instance, (min_seconds, max_seconds) = member.instance, RECENT_RESTART_RANGE_SECONDS
+    return bool(
+        instance
+        and instance.state == "running"
+        and min_seconds < instance.seconds_since_restart < max_seconds
+    )
+
+
+def _describe_failure(member: AssessedMember) -> str:
+    if member.role == Role.ABSENT:
+        return f"{member.name} was removed from the cluster"
+    if member.is_serving:
+        return f"{member.name} is still a learner, so it has no vote"
+    instance = (
+        f", and its instance {member.instance.id} is {member.instance.state}" if member.instance else ""
+    )
+    return f"{member.name} is not healthy: {member.reported.problem or 'it stops'}{instance}"
+
+
+def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
+    """Report the members of the stack that only a new instance can bring back."""
+    futile = [member for member in _list_down_members(situation) if _is_restart_futile(member)]
+    if situation.report.has_quorum and not situation.is_changing:
+        futile += [
+            member
+            for member in situation.assessment.members
+            if member.role == Role.ABSENT or (member.role == Role.LEARNER and member.is_serving)
+        ]
+    if members := [member for member in futile if member.is_wanted]:
+        # A slow member that keeps new ones from joining must go in the same update.
+        slow = [
+            member for member in find_members_that_block_joins(situation) if member in situation.slowness.slow
+        ]
+        names = tuple(sorted({member.name for member in (*members, *slow) if member.is_wanted}))
+        lacks_memory = any(member.cause and member.cause.kind == "out-of-memory" for member in members)
+        action = Replace(
+            names, sizing.suggest_larger_instance_type(situation.parameters) if lacks_memory else ()
+        )
+        if not any(voter.is_wanted for voter in situation.assessment.voters):
+            action = suggest_reconciliation(situation)
+        text = ". ".join(map(_describe_failure, members))
+        may_be_hidden = any(
+            member.may_vote
+            and not member.is_responding
+            and (not member.cause or member.cause.kind == "unknown")
+            for member in members
+        )
+        remedy = (
+            f"a restart has not helped. If clients can reach it, {ACCESS_REMEDY}" if may_be_hidden else ""
+        )
+        yield Finding("stray", text, remedy, (action,), members=names)
+
+
+def check_leftover_members(situation: Situation) -> Iterator[Finding]:
+    """Report the members that a failed update has left in etcd or in the stored state.
+
+    The stack does not have these members, so no command can name them.
+    """
+    leftovers = [member for member in situation.assessment.members if member.is_own and not member.is_wanted]
+    if leftovers and situation.report.members and not situation.is_changing:
+        sentences = [
+            f"{member.name} is no member, but the stored state still lists it"
+            if member.role == Role.ABSENT
+            else f"{member.name} ({member.id}) should have left the cluster"
+            for member in leftovers
+        ]
+        yield Finding(
+            "ghost",
+            f"{'. '.join(sentences)}. The next replacement of a member cleans this up",
+            actions=(suggest_reconciliation(situation),),
+            members=tuple(member.name for member in leftovers),
+        )
+
+
+def suggest_reconciliation(situation: Situation) -> Replace:
+    """Return the smallest replacement that makes the stack reconcile etcd's membership.
+
+    It replaces a single member, preferably not the leader. If the stack has no member to keep, it replaces all.
+    """
+    assessment = situation.assessment
+    if wanted := [voter for voter in assessment.voters if voter.is_wanted]:
+        return Replace((min(wanted, key=lambda voter: voter == assessment.leader).name,))
+    size = max((member.db_size for member in situation.report.members), default=0)
+    return Replace(parameters=sizing.suggest_larger_quota(situation.parameters, size))
+
+
+def check_slow_leader(situation: Situation) -> Iterator[Finding]:
+    """Report a leader that still serves, but is so slow that another member should take over."""
+    if (
+        situation.report.has_quorum
+        and situation.slowness.successor
+        and (leader := situation.assessment.leader)
+    ):
+        yield Finding(
+            "slow",
+            f"{leader.name} responds too slowly, {describe_slowness(leader)[0]}. It is the leader, so all clients wait"
+            " for it",
+            "move the leadership to another member first",
+            (REPAIR,),
+            members=(leader.name,),
+        )
+
+
+def check_slow_members(situation: Situation) -> Iterator[Finding]:
+    """Report each slow member, except for a leader that should step down, and the delays that have no known cause."""
+    slowness, leader = situation.slowness, situation.assessment.leader
+    if not situation.report.has_quorum:
+        return
+    slow = [member for member in slowness.slow if not (slowness.successor and member == leader)]
+    names = tuple(member.name for member in slow if member.is_wanted)
+    for member in slow:
+        cause, remedy = describe_slowness(member)
+        actions = (Replace(names),) if names else ()
+        yield Finding(
+            "slow", f"{member.name} responds too slowly, {cause}", remedy, actions, members=(member.name,)
+        )
+    if slowness.unexplained and leader:
+        yield Finding(
+            "slow",
+            f"requests to {join_names(slowness.unexplained)} take too long, and the cause is unknown. Every request"
+            f" involves the leader {leader.name}, and nothing shows whether its volume is slow",
+            f"run etcd-resize status again in a minute, and look for slow fsyncs with etcd-resize logs {leader.name}",
+            members=tuple(member.name for member in slowness.unexplained),
+        )
+
+
+def check_version_mismatch(situation: Situation) -> Iterator[Finding]:
+    """Report that new members could not join, because the running ones have a newer minor version of etcd.
+
+    New members get the version in the parameter ``EtcdVersion``. The mismatch arises when an upgrade fails after
+    the old members have left, because the rollback must keep the new ones.
+    """
+    configured = releases.parse_version(situation.parameters.get("EtcdVersion", ""))
+    versions = {member.reported.version for member in situation.assessment.members if member.is_own} - {""}
+    lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")
+    running = releases.parse_version(lowest)
+    if configured and running and running[:2] > configured[:2]:
+        configured_text = ".".join(map(str, configured))
+        text = f"the members run etcd {lowest}, but new ones would get {configured_text}, and could not join"
+        yield Finding("outdated", text, actions=(Subcommand(("upgrade", lowest)),))

@@ -1,0 +1,109 @@
+"""Check the stack and its resources in AWS: its status, instances, schedules and alarms."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize_cli.diagnosis.actions import (
+    REPAIR,
+    SNAPSHOT,
+    Action,
+    Subcommand,
+)
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.situation import Situation
+
+_NEVER_CREATED = Finding(
+    "stack",
+    "the first deploy has failed",
+    "correct its parameters in the next one",
+    (Subcommand(("deploy",)),),
+)
+_INCOMPLETE = Finding("stack", "the stack can only be deleted", actions=(Subcommand(("delete",)),))
+FINDINGS_BY_STACK_STATUS = {
+    "UPDATE_ROLLBACK_FAILED": Finding(
+        "stack",
+        "the rollback of the last change has failed, so the stack accepts no other change",
+        "",
+        (REPAIR,),
+    ),
+    **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED),
+    **dict.fromkeys(("CREATE_FAILED", "DELETE_FAILED"), _INCOMPLETE),
+}
+OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
+"""The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
+PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
+ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
+    MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs upkeep shows why", (SNAPSHOT,)),
+    PROVIDER_ERRORS_ALARM: ("etcd-resize logs shows why", (REPAIR,)),
+    "FailedResizeAlarm": ("etcd-resize why shows what has failed", ()),
+    **dict.fromkeys(("HealthErrorsAlarm", "HealthSilentAlarm"), ("etcd-resize logs health shows why", ())),
+}
+"""The remedy and the actions for each alarm whose cause does not appear in the health report."""
+RECENT_SNAPSHOT_SECONDS = 300.0
+"""A snapshot younger than this shows that the maintenance function is taking snapshots again."""
+
+
+def check_stack_status(situation: Situation) -> Iterator[Finding]:
+    """Report a status in which the stack accepts no update."""
+    if situation.status in FINDINGS_BY_STACK_STATUS:
+        yield FINDINGS_BY_STACK_STATUS[situation.status]
+
+
+def check_tags_and_schedules(situation: Situation) -> Iterator[Finding]:
+    """Report what keeps the Lambda functions from working: missing tags and disabled schedules."""
+    if untagged := [instance.label for instance in situation.instances if not instance.has_provider_tag]:
+        text = f"the tag etcd-resize:provider is missing on the instances of {', '.join(untagged)}"
+        yield Finding("instance", f"{text}, so the stack can neither protect nor replace them", "", (REPAIR,))
+    if situation.disabled_schedules:
+        text = f"these schedules of the stack are turned off: {', '.join(situation.disabled_schedules)}"
+        yield Finding("automatic", text, actions=(REPAIR,))
+
+
+def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
+    """Return the stack's EC2 instances that no longer belong to any member of the cluster.
+
+    A rollback leaves such an instance behind if its member was still voting, and nothing else deletes it. Return an
+    empty list while the cluster is unhealthy or changing, because the data on these instances may be needed.
+    Instances in a failed zone are omitted, because EC2 may be unable to terminate them.
+    """
+    if not situation.is_healthy or situation.is_changing:
+        return []
+    addresses = {member.address for member in situation.assessment.members}
+    return [
+        instance
+        for instance in situation.instances
+        if instance.address not in addresses
+        and OWN_MEMBER_NAME_PATTERN.search(instance.member)
+        and not instance.is_terminated
+        and instance.zone not in situation.failed_zones
+    ]
+
+
+def check_orphaned_instances(situation: Situation) -> Iterator[Finding]:
+    """Report the instances that have no member."""
+    if names := ", ".join(instance.label for instance in find_orphaned_instances(situation)):
+        text = f"these instances have no member any more, and cost money: {names}"
+        yield Finding("instance", text, "", (REPAIR,), Severity.WARNING)
+
+
+def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[Finding]:
+    """Report each CloudWatch alarm that is firing.
+
+    An alarm's cause is described as resolved only if the alarm is based on the health report, the cluster is
+    healthy, and there are no other findings.
+    """
+    age = situation.report.snapshot_age
+    for alarm in situation.alarms:
+        remedy, actions = ALARM_REMEDIES.get(alarm, ("", ()))
+        if alarm == MAINTENANCE_ERRORS_ALARM and age is not None and age < RECENT_SNAPSHOT_SECONDS:
+            actions = ()
+        is_resolved = situation.is_healthy and not (has_other_findings or remedy)
+        text = (
+            f"{alarm} fires, but its cause is over. It ends within minutes"
+            if is_resolved
+            else f"{alarm} fires"
+        )
+        yield Finding("alarm", text, remedy, actions, Severity.WARNING if actions else Severity.NOTICE)

@@ -1,0 +1,137 @@
+"""Decide whether a command would be accepted now, so that no advice is refused. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from etcd_resize.planning.assessment import AssessedMember, Role, join_names
+from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
+from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
+from etcd_resize.planning.rules import has_quota_headroom
+from etcd_resize.planning.safety import judge_removal, judge_stop
+from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart, Subcommand
+from etcd_resize_cli.diagnosis.situation import Situation
+
+
+def find_obstacle(action: Action, situation: Situation) -> str:
+    """Return why an action would be refused or would fail now, or an empty string if nothing is known to stop it."""
+    return next(_find_obstacles(action, situation), "")
+
+
+def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
+    if situation.is_changing and not isinstance(action, Restart):
+        yield "CloudFormation is changing the stack"
+    if not situation.report.state:
+        return
+    match action:
+        case Restart(names):
+            yield from _find_restart_obstacles(names, situation)
+        case Replace():
+            yield from _find_replacement_obstacles(action, situation)
+        case Subcommand(("upgrade", *_)):
+            yield from _find_replacement_obstacles(Replace(), situation)
+        case Subcommand(("deploy", *_)):
+            yield from _find_update_obstacles(situation)
+        case Subcommand(("defragment", *_)):
+            yield from _find_defragmentation_obstacles(situation)
+        case _ if action == SNAPSHOT:
+            yield from _find_access_obstacles(situation)
+
+
+def _find_restart_obstacles(names: tuple[str, ...], situation: Situation) -> Iterator[str]:
+    yield from _find_failed_zones(situation, names)
+    existing = [instance.member for instance in situation.instances if not instance.is_terminated]
+    if situation.is_changing and any(existing.count(name) > 1 for name in names):
+        yield "the member is being replaced"
+    if isinstance(decision := plan_next_restart(situation.assessment, names), RestartRefusal):
+        yield decision.reason
+
+
+def _find_access_obstacles(situation: Situation) -> Iterator[str]:
+    """Yield what keeps the functions from doing anything with etcd."""
+    report = situation.report
+    if report.select_problems("login", "password"):
+        yield "the functions have no access to etcd"
+    if report.recovering or not report.has_quorum:
+        yield "the functions need a quorum"
+    if report.select_problems("corrupt"):
+        yield "the alarm CORRUPT is raised"
+
+
+def _find_update_obstacles(situation: Situation) -> Iterator[str]:
+    """Yield what makes any update of the stack fail."""
+    if situation.status.endswith("_FAILED") and situation.status != "UPDATE_FAILED":
+        yield "the stack accepts no update"
+    yield from _find_access_obstacles(situation)
+    if situation.slowness.successor:
+        yield "the slow leader must step down first"
+
+
+def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterator[str]:
+    assessment, report = situation.assessment, situation.report
+    yield from _find_update_obstacles(situation)
+    if situation.stack_members and (unknown := {*action.members} - {*situation.stack_members}):
+        yield f"the stack has no member {', '.join(sorted(unknown))}"
+    if report.select_problems("downgrade"):
+        yield "a downgrade is enabled"
+    changed = dict(word.split("=", 1) for word in action.parameters)
+    if report.select_problems("no-space") and (
+        quota := {**situation.parameters, **changed}.get("QuotaBackendBytes")
+    ):
+        size = max((member.db_size for member in report.members), default=0)
+        yield from [] if has_quota_headroom(size, int(quota)) else ["the database is full"]
+    # Every update also removes the members that an earlier one has left behind.
+    leaving = [
+        member
+        for member in assessment.members
+        if member.is_own and (member.name in action.members or not (action.members and member.is_wanted))
+    ]
+    if not (action.zone or changed.keys() & {"SubnetIds", "InstanceType"}):
+        yield from _find_failed_zones(situation, [member.name for member in leaving if member.is_wanted])
+    if blocking := [member for member in find_members_that_block_joins(situation) if member not in leaving]:
+        yield f"no member can join until these are healthy voters, or have been removed: {join_names(blocking)}"
+    if (verdict := judge_removal(assessment, list_unhealthy_voters_at_fault(situation))).is_unsafe:
+        yield verdict.reason
+
+
+def list_unhealthy_voters_at_fault(situation: Situation) -> list[AssessedMember]:
+    """Return the unhealthy voters that a replacement removes before any member joins, except for slow ones."""
+    return [
+        voter for voter in situation.assessment.unhealthy_voters if voter not in situation.slowness.delayed
+    ]
+
+
+def find_members_that_block_joins(situation: Situation) -> list[AssessedMember]:
+    """Return the members that must be healthy voters again, or be replaced, before a new member can join.
+
+    If a follower is unhealthy only because it waits for the leader, the leader is returned instead.
+    """
+    assessment = situation.assessment
+    waiting = [member for member in situation.slowness.waiting if not member.is_serving]
+    return [
+        member
+        for member in assessment.members
+        if member.role != Role.VOTER
+        or (waiting and member == assessment.leader)
+        or not (member.is_serving or member in waiting)
+    ]
+
+
+def _find_defragmentation_obstacles(situation: Situation) -> Iterator[str]:
+    assessment = situation.assessment
+    yield from _find_access_obstacles(situation)
+    for member in assessment.members:
+        if member.role == Role.LEARNER or member in assessment.unhealthy_voters:
+            yield f"{member.name} must be a healthy voter first"
+        elif (
+            member.reported.db_in_use > DRAIN_THRESHOLD_BYTES
+            and (verdict := judge_stop(assessment, [member])).is_unsafe
+        ):
+            yield str(verdict)
+
+
+def _find_failed_zones(situation: Situation, names: Collection[str]) -> Iterator[str]:
+    """Yield an obstacle for each of these members that is in a zone in which EC2 cannot start instances."""
+    for member in situation.assessment.members:
+        if member.name in names and member.instance and member.instance.zone in situation.failed_zones:
+            yield f"the zone of {member.name} has failed"

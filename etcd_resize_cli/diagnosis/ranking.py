@@ -1,0 +1,112 @@
+"""Run all checks on a situation, and rank their findings. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from etcd_resize_cli.diagnosis import sizing
+from etcd_resize_cli.diagnosis.actions import (
+    Replace,
+    format_actions,
+    parse_actions,
+)
+from etcd_resize_cli.diagnosis.checks import database, members, quorum, stack
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.preconditions import find_obstacle
+from etcd_resize_cli.diagnosis.situation import Situation
+
+CHECKED_KINDS = {
+    "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "partition",
+    "downgrade", "capacity",
+}  # fmt: skip
+"""The kinds of problems that the checks describe in more detail than the health report does."""
+NOTICE_KINDS = {"automatic", "slow-fsync"}
+"""The kinds of warnings with which a cluster is still fine, unless they have a command."""
+
+
+def diagnose_problems(situation: Situation) -> list[Finding]:
+    """Return all findings about a cluster and its stack, in the order in which they should be fixed.
+
+    A finding keeps its actions only if their commands would be accepted now. The first one that has any is therefore
+    the next step.
+    """
+    findings = [*_run_checks(situation)]
+    findings += stack.check_alarms(situation, has_other_findings=bool(findings))
+    if warning := situation.layout_warning:
+        # Its command is never the next one, because the zone that it names may still be out of order.
+        command = format_actions(parse_actions(warning.command), situation.options)
+        remedy = f"{warning.remedy}. Run: {command}" if command else warning.remedy
+        findings.append(Finding("zone", f"Warning: {warning.text}", remedy, severity=Severity.NOTICE))
+    if quorum.explain_why_repair_should_wait(situation):
+        return [replace(finding, actions=()) for finding in findings]
+    return [_check_actions(finding, situation) for finding in findings]
+
+
+def _run_checks(situation: Situation) -> Iterator[Finding]:
+    """Yield the findings of all checks. A finding ranks above those whose remedies need it to be fixed."""
+    has_report = bool(situation.report.state)
+    if has_report:
+        yield from quorum.check_unfenced_instances(situation)
+        yield from quorum.check_quorum(situation)
+        yield from members.check_causes(situation)
+        yield from quorum.check_hidden_voters(situation)
+    yield from map(Finding.from_problem, situation.resource_problems)
+    if not has_report:
+        yield from stack.check_stack_status(situation)
+    for problem in situation.report.select_problems("downgrade"):
+        yield Finding.from_problem(problem, Severity.WARNING)
+    yield from database.check_corruption(situation)
+    yield from database.check_database_space(situation)
+    yield from stack.check_tags_and_schedules(situation)
+    if has_report:
+        yield from members.check_foreign_members(situation)
+        for problem in situation.zone_problems:
+            yield Finding.from_problem(problem, Severity.NOTICE)
+        yield from members.check_restartable_members(situation)
+        yield from stack.check_stack_status(situation)
+    yield from members.check_slow_leader(situation)
+    if situation.outdated_role:
+        yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
+    yield from members.check_version_mismatch(situation)
+    yield from members.check_members_to_replace(situation)
+    yield from members.check_slow_members(situation)
+    yield from members.check_leftover_members(situation)
+    yield from _convert_remaining_problems(situation)
+    yield from stack.check_orphaned_instances(situation)
+    if situation.report_error:
+        yield Finding.from_problem(situation.report_error)
+
+
+def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
+    """Yield the problems and warnings of the health report that no check covers."""
+    slow_ids, problems = {member.id for member in situation.slowness.slow}, situation.lasting_problems
+    for problem in (*problems, *situation.report.findings.warnings):
+        if problem.kind in CHECKED_KINDS or (problem.kind == "slow-fsync" and problem.member in slow_ids):
+            continue
+        severity = Severity.NOTICE if problem.kind in NOTICE_KINDS else Severity.WARNING
+        finding = replace(
+            Finding.from_problem(problem, Severity.PROBLEM if problem in problems else severity),
+            members=tuple(
+                member.name for member in situation.assessment.members if member.id == problem.member
+            ),
+        )
+        if problem.kind == "size":
+            finding = replace(finding, actions=(members.suggest_reconciliation(situation),))
+        elif problem.kind == "memory":
+            action = Replace(parameters=sizing.suggest_larger_quota(situation.parameters, 0))
+            finding = replace(finding, actions=(action,))
+        elif problem.kind == "revocation" and any(quorum.check_hidden_voters(situation)):
+            finding = replace(finding, obstacle="the functions must reach the members to send them the list")
+        yield finding
+
+
+def _check_actions(finding: Finding, situation: Situation) -> Finding:
+    """Return the finding without its actions if one would be refused, and otherwise with their prerequisite."""
+    obstacles = (find_obstacle(action, situation) for action in finding.actions)
+    if obstacle := finding.obstacle or next(filter(None, obstacles), ""):
+        return replace(finding, actions=(), obstacle=obstacle)
+    if finding.kind == "stack" and finding.actions:
+        actions = (*parse_actions(situation.prerequisite_command), *finding.actions)
+        return replace(finding, actions=tuple(dict.fromkeys(actions)))
+    return finding

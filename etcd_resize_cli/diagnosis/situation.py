@@ -1,0 +1,109 @@
+"""Define the input of a diagnosis, and the assessment that follows from it. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import (
+    DEGRADED,
+    HEALTHY,
+    HealthReport,
+)
+from etcd_resize.planning.assessment import (
+    Assessment,
+    assess_cluster,
+)
+from etcd_resize.planning.slowness import Slowness, assess_slowness
+
+TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
+"""The kinds of problems that a stack update causes, and that disappear when it finishes."""
+
+
+@dataclass(frozen=True)
+class Situation:
+    """The input of a diagnosis: what the Lambda functions, EC2 and CloudFormation report at one moment."""
+
+    report: HealthReport
+    instances: Collection[MemberInstance] = ()
+    status: str = "UPDATE_COMPLETE"
+    """The status of the stack."""
+    parameters: Mapping[str, str] = field(default_factory=dict)
+    """The parameters of the stack."""
+    alarms: Collection[str] = ()
+    """The short names of the CloudWatch alarms that are firing."""
+    disabled_schedules: Collection[str] = ()
+    """The names of the disabled EventBridge rules that should run the stack's functions."""
+    report_error: Problem | None = None
+    """The reason why there is no health report, if it is missing."""
+    prerequisite_command: str = ""
+    """The command that fixes the cause of the stack's last failure. Any other change would fail until it has run."""
+    resource_problems: Sequence[Problem] = ()
+    """The problems caused by stack resources that were deleted outside CloudFormation."""
+    outdated_role: Problem | None = None
+    """The problem to report if the service role is known to be older than the stack's release."""
+    failed_zones: Collection[str] = ()
+    """The availability zones that are known to have an outage or no capacity."""
+    zone_problems: Sequence[Problem] = ()
+    """The problems caused by an availability zone that has an outage or no capacity."""
+    layout_warning: Problem | None = None
+    """The warning that the loss of one zone would cost the quorum."""
+    options: str = ""
+    """The user's global options, such as ``--stack``, which an advised command must repeat."""
+
+    @property
+    def is_changing(self) -> bool:
+        """Return whether a stack operation is in progress, during which members may join and leave.
+
+        CloudFormation accepts no other change in the meantime.
+        """
+        return self.status.endswith("_IN_PROGRESS")
+
+    @property
+    def stack_members(self) -> list[str]:
+        """Return the names of the members in the stack's template, or none if its parameters are unknown."""
+        return list_stack_members(self.parameters)
+
+    @cached_property
+    def assessment(self) -> Assessment:
+        """Return the assessment of the cluster."""
+        return assess_cluster(self.report, self.instances, self.stack_members)
+
+    @cached_property
+    def slowness(self) -> Slowness:
+        """Return the members whose requests take too long."""
+        return assess_slowness(self.assessment)
+
+    @property
+    def lasting_problems(self) -> list[Problem]:
+        """Return the report's problems, without those that members cause while they join or leave."""
+        joining = {member.id for member in self.report.members if member.learner}
+        return [
+            problem
+            for problem in self.report.findings.problems
+            if not (
+                self.is_changing and (problem.kind in TRANSIENT_PROBLEM_KINDS or problem.member in joining)
+            )
+        ]
+
+    @property
+    def state(self) -> str:
+        """Return the report's state, corrected for a running update and for deleted resources."""
+        state = self.report.state
+        if state == DEGRADED and self.is_changing and not self.lasting_problems:
+            state = HEALTHY
+        return DEGRADED if state == HEALTHY and self.resource_problems else state
+
+    @property
+    def is_healthy(self) -> bool:
+        """Return whether ``status`` exits with 0. Warnings do not change that."""
+        return self.state == HEALTHY
+
+
+def list_stack_members(parameters: Mapping[str, str]) -> list[str]:
+    """Return the names of the members that a stack with these parameters has."""
+    size = int(parameters.get("ClusterSize", 0))
+    return [f"{parameters.get('ClusterName') or 'etcd'}-{number}" for number in range(1, size + 1)]

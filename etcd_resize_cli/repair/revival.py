@@ -1,0 +1,117 @@
+"""Try to bring a quorum back by restarting silent members, which loses no data."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.specs import UNREACHABLE
+from etcd_resize.planning.assessment import (
+    Quorum,
+    assess_cluster,
+)
+from etcd_resize.planning.recovery import is_unable_to_start
+from etcd_resize.planning.recovery_sources import get_last_effective_recovery
+from etcd_resize.planning.restarts import plan_revival
+from etcd_resize_cli.repair.operations import StackOperations
+
+QUORUM_TIMEOUT_SECONDS = 180.0
+"""How long restarted members may take to elect a leader."""
+ELECTION_TIMEOUT_SECONDS = 30.0
+"""How long members that are already running may take to elect a leader."""
+REJOIN_TIMEOUT_SECONDS = 60.0
+"""How long a member gets to rejoin after its boot, before the next one restarts, if no quorum can be seen."""
+BOOT_TIMEOUT_SECONDS = 120.0
+"""How long a restarted instance may take to respond."""
+
+
+def list_abandoned_addresses(operations: StackOperations) -> set[str]:
+    """Return the addresses of the instances that must not start, because they would bring an old cluster back."""
+    return {*get_last_effective_recovery(operations.read_state()).abandoned_addresses}
+
+
+def try_regain_quorum(operations: StackOperations) -> bool:
+    """Restart the members that do not respond, and return whether the cluster has a quorum again.
+
+    These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
+    disturb a working cluster.
+    """
+    unusable, restarted, is_confirmed = list_abandoned_addresses(operations), set[str](), False
+    assessment = operations.assess_cluster()
+    while (is_confirmed or assessment.quorum != Quorum.PRESENT) and (
+        batch := plan_revival(assessment, unusable | restarted)
+    ):
+        if batch.warning and not is_confirmed:
+            operations.print_and_confirm([batch.warning])
+            # The user may have taken a long time, for example to open a firewall.
+            assessment, is_confirmed = operations.assess_cluster(), True
+            continue
+        members = batch.members[:1] if is_confirmed else batch.members
+        instances = [member.instance for member in members if member.instance]
+        unusable |= {instance.address for instance in _restart_instances(operations, instances)}
+        booted = [instance for instance in instances if instance.address not in unusable]
+        restarted |= {instance.address for instance in booted}
+        # A member that was down during a revocation accepts the revoked client until it has the list.
+        if assessment.report.select_problems("revocation"):
+            operations.resend_revocation_list()
+        if booted and plan_revival(assessment, unusable | restarted):
+            _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS)
+        assessment = operations.assess_cluster()
+    if assessment.quorum == Quorum.PRESENT:
+        return True
+    voters = [
+        voter.instance
+        for voter in assessment.voters
+        if voter.instance and not (voter.instance.is_terminated or voter.address in unusable)
+    ]
+    quorum_size = compute_quorum_size(assessment.min_voter_count)
+    timeout = QUORUM_TIMEOUT_SECONDS if restarted else ELECTION_TIMEOUT_SECONDS
+    return len(voters) >= quorum_size and _wait_for_quorum(operations, voters, quorum_size, timeout)
+
+
+def _wait_for_quorum(
+    operations: StackOperations,
+    instances: Collection[MemberInstance],
+    quorum_size: int,
+    timeout_seconds: float,
+) -> bool:
+    """Wait until the members on these instances have a quorum, and return whether they do.
+
+    The wait ends early if the agents report that too many of the members cannot start.
+    """
+    has_quorum = False
+
+    def is_outcome_known() -> bool:
+        nonlocal has_quorum
+        if has_quorum := assess_cluster(operations.fetch_health_report()).quorum == Quorum.PRESENT:
+            return True
+        statuses = operations.instances.read_statuses(instances)
+        failing = sorted(
+            instance.member for instance, status in statuses.items() if is_unable_to_start(status)
+        )
+        if len(instances) - len(failing) >= quorum_size:
+            return False
+        operations.console.print(f"etcd cannot start on {', '.join(failing)}.")
+        return True
+
+    operations.wait_until(is_outcome_known, timeout_seconds, "waiting for a quorum")
+    return has_quorum
+
+
+def _restart_instances(
+    operations: StackOperations, instances: Collection[MemberInstance]
+) -> list[MemberInstance]:
+    """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""
+    control = operations.instances
+    operations.console.print(
+        f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
+    )
+    failed = control.restart(instances)
+    booting = [instance for instance in instances if instance not in failed]
+    operations.wait_until(
+        lambda: all(status.state != UNREACHABLE for status in control.read_statuses(booting).values()),
+        BOOT_TIMEOUT_SECONDS,
+        "waiting for the instances to boot",
+    )
+    return failed

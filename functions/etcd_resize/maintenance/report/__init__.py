@@ -1,0 +1,1 @@
+"""Turn the observations of a health check into its report and its metrics. This package does no I/O."""

@@ -1,0 +1,196 @@
+"""Write the result of a health check as the report that the health function returns."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Any
+
+from etcd_resize.cloudformation import response
+from etcd_resize.errors import Problem
+from etcd_resize.maintenance.report.results import (
+    AutomationStatus,
+    HealthCheck,
+    MemberReport,
+    Observations,
+    format_member_name_address_and_instance,
+    get_days_until_function_certificate_expires,
+)
+from etcd_resize.model.membership import (
+    ClusterView,
+    compute_quorum_size,
+    format_hex_id,
+)
+from etcd_resize.model.plan import Wait
+from etcd_resize.model.report import (
+    HealthReport,
+    ReportedFindings,
+    ReportedMember,
+    StoredMember,
+    build_reported_member,
+)
+from etcd_resize.model.serialization import to_dict
+from etcd_resize.planning import clients
+from etcd_resize.planning.evidence import collect_figures
+from etcd_resize.planning.fencing import list_instances_to_fence
+
+
+def serialize_report(report: HealthCheck) -> dict[str, Any]:
+    """Convert the result of a check into the JSON data of a ``HealthReport``."""
+    observed, view, warnings = report.observed, report.view, _collect_all_warnings(report)
+    state = observed.state
+    document = HealthReport(
+        text=tuple(format_report_lines(report)),
+        cluster=observed.cluster,
+        state=report.state,
+        cluster_id=format_hex_id(view.cluster_id) if view else None,
+        has_quorum=bool(view and view.has_quorum),
+        version=view.version if view else "",
+        newer_version=observed.newer_etcd,
+        wanted=report.size,
+        present=report.own_member_count,
+        members=tuple(_build_member_entry(member, view) for member in report.members) if view else (),
+        elected=_find_elected_leader_id(view) if view else "",
+        managed=tuple(
+            StoredMember(managed.name, managed.identity.address, managed.instance, managed.quota)
+            for managed in state.members
+        ),
+        links=observed.links,
+        causes=tuple(observed.causes),
+        evidence={member.name: collect_figures(member) for member in observed.evidence},
+        downgrade_target=view.downgrade_target if view else "",
+        alarms=view.alarms if view else (),
+        ghosts=tuple(leftover.label for leftover in report.unexpected_members),
+        strays=tuple(map(format_member_name_address_and_instance, report.missing_members)),
+        snapshot_age=observed.get_age(observed.snapshot_at),
+        snapshot_used=report.snapshot_age_ratio,
+        copy_age=observed.copy_age,
+        snapshot_checked=to_dict(observed.last_check) if observed.last_check else None,
+        certificate_days=get_days_until_function_certificate_expires(observed),
+        rejected_clients=_find_clients_with_rejected_certificates(observed),
+        healing=report.healing.step_text if report.healing else "off",
+        refreshing=report.refreshing.step_text if report.refreshing else "off",
+        recovering=state.recovery.unfinished,
+        unstopped=tuple(list_instances_to_fence(state)),
+        abandoned=tuple(
+            managed.name
+            for managed in state.members
+            if managed.identity.address in state.recovery.abandoned_addresses
+        ),
+        problems=tuple(map(str, report.problems)),
+        warnings=tuple(map(str, warnings)),
+        findings=ReportedFindings(report.problems, (*warnings, *_describe_pending_automatic_actions(report))),
+    )
+    return to_dict(document)
+
+
+def _build_member_entry(member: MemberReport, view: ClusterView) -> ReportedMember:
+    """Build a member's entry in the report from etcd's view and the results of the check."""
+    return replace(
+        build_reported_member(member.member, view),
+        healthy=member.healthy,
+        problem=member.problem,
+        lag=member.lag,
+        quota_used=member.quota_used,
+        write_seconds=member.write_seconds,
+        certificate_days=member.certificate_days,
+        image=member.image,
+        image_days=member.image_days,
+        newer_image=member.newer_image,
+        serves_v2=member.serves_v2,
+    )
+
+
+def _find_elected_leader_id(view: ClusterView) -> str:
+    """Return the hexadecimal ID of the leader that a majority follows, or an empty string.
+
+    This differs from ``ClusterView.leader``, which is None if the cluster is too slow to serve reads.
+    """
+    ((leader, followers),) = Counter(member.health.leader for member in view.voters).most_common(1)
+    return format_hex_id(leader) if leader and followers >= compute_quorum_size(len(view.voters)) else ""
+
+
+def _find_clients_with_rejected_certificates(observed: Observations) -> tuple[str, ...] | None:
+    """Return the names of the clients whose certificates etcd rejects, or None if the registry is unreadable."""
+    if isinstance(observed.clients, Problem):
+        return None
+    return tuple(
+        clients.find_clients_with_invalid_certificates(observed.clients, observed.authorities, observed.now)
+    )
+
+
+def _get_enabled_automations(report: HealthCheck) -> dict[str, AutomationStatus]:
+    """Return the status of each automatic replacement feature that is turned on, by the feature's name.
+
+    The feature "healing" replaces dead members, and "refreshing" replaces members that have old images.
+    """
+    statuses = {"healing": report.healing, "refreshing": report.refreshing}
+    return {name: status for name, status in statuses.items() if status}
+
+
+def _collect_all_warnings(report: HealthCheck) -> list[Problem]:
+    automatic = (
+        warning for status in _get_enabled_automations(report).values() for warning in status.warnings
+    )
+    return [*dict.fromkeys((*report.warnings, *automatic))]
+
+
+def _describe_pending_automatic_actions(report: HealthCheck) -> Iterator[Problem]:
+    """Yield a notice for each automatic repair or replacement of members that is running or waiting.
+
+    An action that AWS refused is among the warnings instead.
+    """
+    for name, status in _get_enabled_automations(report).items():
+        if isinstance(step := status.step, Wait):
+            yield Problem("automatic", f"{name}: {step.reason}", command=step.command)
+        elif step and not isinstance(step, Problem):
+            yield Problem("automatic", f"the stack does this automatically: {step}")
+
+
+def format_report_lines(report: HealthCheck) -> list[str]:
+    """Format the report as lines of text.
+
+    The first lines imitate ``etcdctl cluster-health`` and ``etcdctl member list`` of etcd 2. The problems and
+    warnings follow.
+    """
+    view, newer = report.view, report.observed.newer_etcd
+    member_list_lines = response.format_member_list(view).splitlines() if view else []
+    automation_lines = [
+        f"{name}: {status.step_text}"
+        for name, status in _get_enabled_automations(report).items()
+        if status.step
+    ]
+    version_lines = [f"etcd {newer} is a newer patch release"] if newer else []
+    lines = (
+        *_format_image_ages(report.members),
+        *version_lines,
+        *map(str, (*report.problems, *_collect_all_warnings(report))),
+        *(f"{cause.member}: {cause}" for cause in report.observed.causes),
+        *automation_lines,
+    )
+    return [
+        *map(_format_member_health, report.members),
+        f"cluster is {report.state}",
+        *member_list_lines,
+        *lines,
+    ]
+
+
+def _format_image_ages(members: Iterable[MemberReport]) -> Iterator[str]:
+    """Yield a line about the age of each member's image, as far as it is known."""
+    for member in members:
+        if member.image_days is not None or member.newer_image:
+            days = member.image_days
+            age = "has been deregistered" if days is None else f"is {days:.0f} days old"
+            newer = f", and {member.newer_image} is newer" if member.newer_image else ""
+            yield f"{member.member.label} has the image {member.image}, which {age}{newer}"
+
+
+def _format_member_health(member: MemberReport) -> str:
+    label = f"member {format_hex_id(member.member.id)}"
+    if member.healthy:
+        return f"{label} is healthy: got healthy result from {member.url}"
+    if member.member.health.reachable:
+        return f"{label} is unhealthy: got unhealthy result from {member.url}: {member.problem}"
+    return f"{label} is unreachable: no answer from {member.url}: {member.problem}"

@@ -1,0 +1,137 @@
+"""Derive CloudWatch's metrics from the result of a health check."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from etcd_resize.maintenance.report.results import (
+    HealthCheck,
+    MemberReport,
+    get_days_until_function_certificate_expires,
+)
+from etcd_resize.maintenance.report.warnings import (
+    CERTIFICATE_WARNING_DAYS,
+    compute_offsite_copy_age_ratio,
+    find_snapshot_check_problem,
+)
+from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.membership import (
+    format_hex_id,
+)
+from etcd_resize.planning import clients, trends
+
+
+@dataclass(frozen=True)
+class Metric:
+    """One value for CloudWatch."""
+
+    name: str
+    unit: str
+    """One of CloudWatch's own unit names."""
+    value: float
+    member: str = ""
+    """Name of the member; empty for a metric of the cluster."""
+
+
+ALWAYS_SENT_METRIC = "HasLeader"
+"""The metric that is sent with every report. Its absence fires an alarm, too."""
+UPPER_ALARM_THRESHOLDS = {
+    "MembersUnhealthy": 0,
+    "MembersUnstable": 0,
+    "DisksLow": 0,
+    "MembersOff": 0,
+    "EtcdAlarms": 0,
+    "QuotaUsed": 80,
+    "SnapshotAgeUsed": 100,
+    "SnapshotUnchecked": 0,
+    "HealingOff": 0,
+    "RefreshFailed": 0,
+}
+LOWER_ALARM_THRESHOLDS = {"CertificateDays": CERTIFICATE_WARNING_DAYS}
+"""A cluster metric can fire its alarm in watch.yaml when it is above its upper threshold, or below its lower one."""
+
+
+def build_metrics(report: HealthCheck) -> list[Metric]:
+    """Return the metrics for the alarms and the dashboard in watch.yaml. Unknown values are omitted."""
+    return [
+        *_build_cluster_metrics(report),
+        *(metric for member in report.members for metric in _build_member_metrics(member)),
+    ]
+
+
+def select_metrics_needed_by_alarms(metrics: Iterable[Metric]) -> list[Metric]:
+    """Return the cluster metrics that are beyond an alarm threshold, and the metric that is always sent.
+
+    The other metrics are dropped, because CloudWatch charges by the hour for each metric.
+    """
+    return [metric for metric in metrics if not metric.member and _is_needed_by_alarm(metric)]
+
+
+def _is_needed_by_alarm(metric: Metric) -> bool:
+    """Return whether the metric is beyond its alarm's threshold, or must be sent with every report."""
+    name, value = metric.name, metric.value
+    return (
+        name == ALWAYS_SENT_METRIC
+        or value > UPPER_ALARM_THRESHOLDS.get(name, value)
+        or value < LOWER_ALARM_THRESHOLDS.get(name, value)
+    )
+
+
+def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
+    members, observed, view = report.members, report.observed, report.view
+    has_leader = bool(view and view.has_quorum and view.leader)
+    yield Metric("HasLeader", "Count", float(has_leader))
+    yield Metric("MembersHealthy", "Count", sum(member.healthy for member in members))
+    # If no member responds, all members count as unhealthy.
+    yield Metric(
+        "MembersUnhealthy", "Count", sum(not member.healthy for member in members) if view else report.size
+    )
+    yield Metric("MembersOff", "Count", abs(report.size - report.own_member_count) if view else 0)
+    yield Metric(
+        "MembersUnstable",
+        "Count",
+        trends.count_unstable_members(observed.history, observed.links, observed.now),
+    )
+    yield Metric("DisksLow", "Count", sum(bool(member.describe_low_disk()) for member in observed.evidence))
+    yield Metric("Ghosts", "Count", len(report.unexpected_members))
+    yield Metric("EtcdAlarms", "Count", len(view.alarms) if view else 0)
+    if members:
+        yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)
+        yield Metric("LagEntries", "Count", max(member.lag for member in members))
+    lifetimes = [
+        *(member.certificate_days for member in members),
+        get_days_until_function_certificate_expires(observed),
+    ]
+    if isinstance(observed.clients, ClientRegistry):
+        lifetimes += clients.compute_days_until_expiry(
+            observed.clients, observed.authorities, observed.now
+        ).values()
+    if days := [value for value in lifetimes if value is not None]:
+        yield Metric("CertificateDays", "Count", min(days))
+    if (age := observed.get_age(observed.snapshot_at)) is not None:
+        yield Metric("SnapshotAgeSeconds", "Seconds", age)
+    if age_ratios := [
+        value
+        for value in (report.snapshot_age_ratio, compute_offsite_copy_age_ratio(observed))
+        if value is not None
+    ]:
+        yield Metric("SnapshotAgeUsed", "Percent", max(age_ratios) * 100)
+    if observed.copy_age is not None:
+        yield Metric("CopyAgeSeconds", "Seconds", observed.copy_age)
+    yield Metric("SnapshotUnchecked", "Count", float(bool(find_snapshot_check_problem(observed))))
+    yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))
+    yield Metric("RefreshFailed", "Count", float(bool(report.refreshing and report.refreshing.alarm)))
+
+
+def _build_member_metrics(member: MemberReport) -> Iterator[Metric]:
+    health, name = member.member.health, member.member.name or format_hex_id(member.member.id)
+    yield Metric("Healthy", "Count", float(member.healthy), name)
+    if health.reachable:
+        yield Metric("Leads", "Count", float(member.is_leader), name)
+        yield Metric("DbSize", "Bytes", health.db_size, name)
+        yield Metric("Lag", "Count", member.lag, name)
+    if health.read_seconds:
+        yield Metric("ReadTime", "Milliseconds", health.read_seconds * 1000, name)
+    if member.write_seconds is not None:
+        yield Metric("WriteTime", "Milliseconds", member.write_seconds * 1000, name)

@@ -1,0 +1,245 @@
+"""Define what a health check observes, and what it concludes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.membership import (
+    ClusterView,
+    DesiredMember,
+    Identity,
+    Member,
+    VoterCheck,
+    format_hex_id,
+)
+from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.plan import Step
+from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
+from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.planning.causes import find_causes
+from etcd_resize.planning.evidence import MemberEvidence
+
+DAY_SECONDS = 86400.0
+
+
+@dataclass(frozen=True)
+class Observations:
+    """The input of the health report. Times are in seconds, sizes in bytes."""
+
+    cluster: str
+    now: float
+    state: State
+    """The stored state of the stack."""
+    view: ClusterView | None = None
+    """None if no member of the cluster responds, or if etcd rejects the functions' user."""
+    problem: Problem | None = None
+    """Why no member responds, or why etcd does not let the functions take snapshots or change members."""
+    locked_out: bool = False
+    """Whether etcd rejects the functions' user. The cluster then has a quorum, although there is no ``view``."""
+    voter_tests: Mapping[int, VoterCheck] = field(default_factory=dict)
+    """The test results of the voters that respond, by member ID."""
+    no_member_responds: bool = False
+    """Whether there is no ``view`` because no member has reported its status."""
+    instance_statuses: Mapping[Identity, InstanceStatus] = field(default_factory=dict)
+    """What the agent of each of the stack's members reports."""
+    metrics: Mapping[str, MemberMetrics] = field(default_factory=dict)
+    """The metrics of the members that serve them, by address."""
+    history: HealthHistory = field(default_factory=HealthHistory)
+    """What this check and the ones before it have found."""
+    links: PeerLinks | None = None
+    """The connections between the members, or None if they are unknown."""
+    snapshot_at: float | None = None
+    """When the newest snapshot was stored; None without a snapshot."""
+    snapshot: str = ""
+    """URI of the newest snapshot; empty without one."""
+    max_snapshot_age: float | None = None
+    """The maximum age of the newest snapshot, or None for no limit."""
+    copy_status: SnapshotCopyRecord | None = None
+    """The status of the newest snapshot copy, or None if the stack makes no copies."""
+    last_check: SnapshotCheckResult | None = None
+    """The result of the last snapshot check, or None if there was none."""
+    max_check_age: float | None = None
+    """The maximum age of the last snapshot check, or None for no limit."""
+    check_memory_mb: int = 0
+    """The current memory size of the function that checks snapshots; 0 if it is unknown."""
+    certificate_expiry: float = 0.0
+    """The expiry of the certificate that this function presents to the members, or 0 without one."""
+    clients: ClientRegistry | Problem = field(default_factory=ClientRegistry)
+    """The client certificates, or why they are not known."""
+    authorities: tuple[int, ...] = (1,)
+    """The value of the parameter TlsAuthorities."""
+    newest_image: str = ""
+    """The image that new members get."""
+    image_creation_times: Mapping[str, float | None] = field(default_factory=dict)
+    """The creation time of ``newest_image`` and of each member's image. It is None for a deregistered image."""
+    newer_etcd: str = ""
+    """The newest patch release of etcd, if a member has an older one."""
+    quota: int = 0
+    """Maximum database size of a new member."""
+    image_lookup_problem: Problem | None = None
+    """Why AWS did not return all data about the images."""
+    size: int = 0
+    """The value of ClusterSize. It is 0 during an update or if it is unknown, and then the last reconciled list of
+    members counts."""
+
+    def get_age(self, since: float | None) -> float | None:
+        """Return the seconds that have passed since a time, or None if ``since`` is None."""
+        return None if since is None else max(0.0, self.now - since)
+
+    @property
+    def members_without_data(self) -> frozenset[Identity]:
+        """Return the members whose data directory has lost its data, so that their etcd does not start."""
+        return frozenset(
+            identity
+            for identity, status in self.instance_statuses.items()
+            if status.data_lost and not self._get_evidence(identity).is_responding
+        )
+
+    @property
+    def evidence(self) -> list[MemberEvidence]:
+        """Return what is known about each of the stack's members, except those that the cluster does not list."""
+        return [
+            self._get_evidence(managed.identity)
+            for managed in self.state.members
+            if not self.view or self.view.find_member_by_url(managed.identity.peer_url)
+        ]
+
+    def _get_evidence(self, identity: Identity) -> MemberEvidence:
+        member = self.view.find_member_by_url(identity.peer_url) if self.view else None
+        metrics = self.metrics.get(identity.address)
+        member_id = format_hex_id(member.id) if member else metrics.member_id if metrics else ""
+        return MemberEvidence(
+            identity.name,
+            member_id,
+            health=member.health if member else None,
+            status=self.instance_statuses.get(identity, InstanceStatus()),
+            metrics=metrics,
+            history=self.history.members.get(member_id),
+        )
+
+    @property
+    def causes(self) -> list[Problem]:
+        """Return why the stack's members are not healthy."""
+        members = self.evidence
+        if not (self.view or self.no_member_responds):
+            # Something answers, but is of no use. Only an agent can tell that its own etcd is down.
+            members = [
+                member for member in members if member.status.fatal_error or member.status.port_conflict
+            ]
+        return [*find_causes(members, self.links)]
+
+    @property
+    def copy_age(self) -> float | None:
+        """Return the age of the newest copy in another region or account, or None if there is no copy."""
+        return (
+            self.get_age(self.copy_status.taken_at)
+            if self.copy_status and self.copy_status.taken_at
+            else None
+        )
+
+
+@dataclass(frozen=True)
+class MemberReport:
+    """The health of one member."""
+
+    member: Member
+    is_leader: bool
+    healthy: bool
+    lag: int
+    """The number of Raft entries by which the member is behind the most advanced member."""
+    quota_used: float
+    """Database size divided by the quota."""
+    write_seconds: float | None = None
+    """Duration of the test write; None if there was none or it failed."""
+    certificate_days: float | None = None
+    """The days until the member's certificate expires. It is None without TLS or without a response."""
+    problem: str = ""
+    """Why the member is not healthy."""
+    image: str = ""
+    """The image of the member's instance; empty if unknown."""
+    image_days: float | None = None
+    """Age of the image in days; None if unknown."""
+    newer_image: str = ""
+    """The image that a new member would get; empty if it is not newer."""
+    serves_v2: bool = False
+    data_gone: bool = False
+
+    @property
+    def url(self) -> str:
+        """Return the member's client URL, or its peer URL if it has no client URL yet."""
+        return next(iter((*self.member.client_urls, *self.member.peer_urls)))
+
+
+@dataclass(frozen=True)
+class AutomationStatus:
+    """The current status of healing, which replaces dead members, or of refreshing, which replaces old images."""
+
+    step: Step | Problem | None = None
+    """The current step, or the problem that prevents one. It is None if there is nothing to do."""
+    warnings: tuple[Problem, ...] = ()
+    """Problems that are worth knowing in advance, such as an instance that AWS will stop."""
+    alarm: bool = False
+    """Whether healing would be unable to replace a member now, or the last refresh has left old members."""
+
+    @property
+    def step_text(self) -> str:
+        """Return the current step as text, or an empty string if there is none."""
+        return str(self.step or "")
+
+
+@dataclass(frozen=True)
+class HealthCheck:
+    """The result of one health check, from which the report and the metrics are made.
+
+    During a resize, ``unexpected_members`` and ``missing_members`` can contain the member that is joining or
+    leaving.
+    """
+
+    observed: Observations
+    state: str
+    """``healthy`` (all desired members are present and healthy), ``degraded`` (a quorum is serving) or
+    ``unavailable``."""
+    size: int
+    """Number of members that the stack wants."""
+    own_member_count: int
+    """The number of ``members`` that belong to this stack, according to the stored state."""
+    members: tuple[MemberReport, ...]
+    unexpected_members: tuple[Member, ...]
+    """The members of this stack that are in the cluster, but are not among the desired members."""
+    missing_members: tuple[DesiredMember, ...]
+    """Members that are in the stored state, but not in the cluster."""
+    snapshot_age_ratio: float | None
+    """The age of the newest snapshot divided by its maximum age, or None without a maximum. If there is no
+    snapshot, the age of the cluster is used."""
+    problems: tuple[Problem, ...]
+    """The current problems, with the most severe one first."""
+    warnings: tuple[Problem, ...]
+    """The problems that will arise unless something is done."""
+    healing: AutomationStatus | None = None
+    refreshing: AutomationStatus | None = None
+    """The status of healing and of refreshing. Each is None if that feature is turned off."""
+
+    @property
+    def view(self) -> ClusterView | None:
+        """Return the view of the cluster, or None if no member responds."""
+        return self.observed.view
+
+
+def find_managed_member(state: State, member: Member) -> ManagedMember | None:
+    """Return the member's entry in the stored state, or None if the member does not belong to this stack."""
+    return next((managed for managed in state.members if managed.identity.address in member.hosts), None)
+
+
+def format_member_name_address_and_instance(member: DesiredMember) -> str:
+    """Format a member as "<name> at <address> on <instance ID>"."""
+    return f"{member.name} at {member.identity.address} on {member.instance}"
+
+
+def get_days_until_function_certificate_expires(observed: Observations) -> float | None:
+    """Return the days until the Lambda function's etcd client certificate expires, or None without TLS."""
+    return (observed.certificate_expiry - observed.now) / DAY_SECONDS if observed.certificate_expiry else None

@@ -1,0 +1,158 @@
+"""Conclude from the observations of a health check which problems the cluster has."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.maintenance.report.results import (
+    DAY_SECONDS,
+    HealthCheck,
+    MemberReport,
+    Observations,
+    find_managed_member,
+    format_member_name_address_and_instance,
+)
+from etcd_resize.maintenance.report.warnings import (
+    compute_snapshot_age_ratio,
+    find_warnings,
+)
+from etcd_resize.model.membership import (
+    CORRUPT_ALARM,
+    TIMEOUT_PROBLEM,
+    ClusterView,
+    Member,
+    VoterCheck,
+    compute_quorum_size,
+    format_hex_id,
+    parse_alarm_member_id,
+)
+from etcd_resize.model.report import (
+    DEGRADED,
+    HEALTHY,
+    UNAVAILABLE,
+)
+from etcd_resize.model.specs import ETCD_DEFAULTS
+from etcd_resize.planning.assessment import Quorum, assess_view
+from etcd_resize.planning.causes import find_partition
+from etcd_resize.planning.replacement import is_newer_image
+
+
+def build_report(observed: Observations) -> HealthCheck:
+    """Build the health report from the observations of a cluster."""
+    view, state = observed.view, observed.state
+    size = observed.size or len(state.reconciled_member_lists[0])
+    members = tuple(_build_member_report(member, observed, view) for member in view.members) if view else ()
+    own = [
+        (member_report.member, managed)
+        for member_report in members
+        if (managed := find_managed_member(state, member_report.member))
+    ]
+    unexpected = tuple(
+        member for member, managed in own if str(managed.desired) not in state.reconciled_member_lists[0]
+    )
+    recorded_members = (managed.desired for managed in state.members)
+    missing_members = tuple(
+        desired
+        for desired in recorded_members
+        if view and view.has_quorum and not view.find_member_by_url(desired.identity.peer_url)
+    )
+    problems = [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
+    for leftover in unexpected:
+        text = f"{leftover.label} is in the cluster, and no stack knows it"
+        problems.append(Problem("ghost", text, member=format_hex_id(leftover.id)))
+    for missing in missing_members:
+        text = f"{format_member_name_address_and_instance(missing)} should be in the cluster, and is not"
+        problems.append(Problem("stray", text, member=missing.name))
+    problems += filter(None, [find_partition(observed.links), observed.problem])
+    if not problems and len(own) != size:
+        problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
+    is_serving = view.has_quorum if view else observed.locked_out
+    verdict = UNAVAILABLE if not is_serving else DEGRADED if problems else HEALTHY
+    snapshot_age_ratio = compute_snapshot_age_ratio(observed)
+    warnings = tuple(find_warnings(members, observed))
+    return HealthCheck(
+        observed,
+        verdict,
+        size,
+        len(own),
+        members,
+        unexpected,
+        missing_members,
+        snapshot_age_ratio,
+        (*problems,),
+        warnings,
+    )
+
+
+def _build_member_report(member: Member, observed: Observations, view: ClusterView) -> MemberReport:
+    health = member.health
+    managed = find_managed_member(observed.state, member)
+    voter_test = observed.voter_tests.get(member.id, VoterCheck(member.id))
+    problem = health.problem or voter_test.problem
+    if data_gone := bool(managed and managed.identity in observed.members_without_data):
+        problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
+    highest_applied = max(member.health.raft_index - member.health.pending_entries for member in view.members)
+    image = managed.image if managed else ""
+    created, newest = observed.image_creation_times.get(image), observed.newest_image
+    return MemberReport(
+        member=member,
+        is_leader=member == view.leader,
+        healthy=health.serving and not problem,
+        lag=highest_applied - (health.raft_index - health.pending_entries) if health.reachable else 0,
+        quota_used=health.db_size / (managed.quota if managed else int(ETCD_DEFAULTS["QuotaBackendBytes"])),
+        write_seconds=voter_test.write_seconds,
+        certificate_days=None
+        if voter_test.certificate_expiry is None
+        else (voter_test.certificate_expiry - observed.now) / DAY_SECONDS,
+        problem=problem,
+        image=image,
+        image_days=None if created is None else round((observed.now - created) / DAY_SECONDS, 1),
+        newer_image=newest if image and is_newer_image(newest, image, observed.image_creation_times) else "",
+        serves_v2=voter_test.serves_v2,
+        data_gone=data_gone,
+    )
+
+
+def _find_majority_data_loss(observed: Observations) -> Iterable[Problem]:
+    """Yield a problem if so many members have lost their data that the others cannot form a quorum."""
+    size = len(observed.state.members)
+    if size - len(observed.members_without_data) < compute_quorum_size(size):
+        names = ", ".join(sorted(identity.name for identity in observed.members_without_data))
+        advice = f", or create a new stack with RestoreFrom={observed.snapshot}" if observed.snapshot else ""
+        text = f"the data of {names} is gone, so etcd does not start"
+        yield Problem("instance", text, f"mount the volume again{advice}")
+
+
+def _find_cluster_problems(observed: Observations, members: Sequence[MemberReport]) -> Iterable[Problem]:
+    """Yield the problems that the cluster view shows: a lost quorum, alarms, unhealthy members and learners."""
+    if not (view := observed.view):
+        return
+    if not view.has_quorum:
+        text = "no quorum: nothing can be written, and no member added or removed"
+        if assess_view(view).quorum == Quorum.UNKNOWN:
+            text = "no quorum among the members that answer, so no member can be added or removed"
+        yield Problem("quorum", text)
+    for alarm in view.alarms:
+        kind: ProblemKind = "corrupt" if alarm in view.find_alarms(CORRUPT_ALARM) else "no-space"
+        yield Problem(kind, f"alarm {alarm}", member=parse_alarm_member_id(alarm))
+    # A member that is cut off also responds late, but not because it is slow.
+    cut_off = {cause.member for cause in observed.causes if cause.kind == "partition"}
+    for member_report in members:
+        if not member_report.healthy:
+            kind = (
+                "data-gone"
+                if member_report.data_gone
+                else "slow"
+                if member_report.problem == TIMEOUT_PROBLEM and member_report.member.name not in cut_off
+                else "unhealthy"
+            )
+            yield Problem(
+                kind,
+                f"{member_report.member.label}: {member_report.problem}",
+                member=format_hex_id(member_report.member.id),
+            )
+    for learner in view.learners:
+        yield Problem(
+            "learner", f"{learner.label} is a learner: it has no vote", member=format_hex_id(learner.id)
+        )

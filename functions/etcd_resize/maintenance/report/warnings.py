@@ -1,0 +1,197 @@
+"""Warn of trouble that has not stopped a member yet, such as old snapshots and expiring certificates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
+from etcd_resize.etcd.tuning import is_quota_larger_than_memory
+from etcd_resize.maintenance.report.results import (
+    DAY_SECONDS,
+    MemberReport,
+    Observations,
+    find_managed_member,
+    get_days_until_function_certificate_expires,
+)
+from etcd_resize.model.specs import AGENT_VERSION
+from etcd_resize.planning import clients
+from etcd_resize.planning.evidence import find_early_warnings
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.rules import (
+    DOWNGRADE_CANCEL_COMMAND,
+    format_member_labels,
+    refuse_if_downgrade_enabled,
+)
+
+CERTIFICATE_WARNING_DAYS = 30.0
+"""The report warns about a certificate that expires in fewer days than this. The alarm in watch.yaml uses the same
+number."""
+SNAPSHOT_COMMAND = "etcd-resize snapshot"
+_UNIT_SECONDS = {"minute": 60.0, "hour": 3600.0, "day": DAY_SECONDS}
+MAX_CHECK_AGE_HOURS = 30
+"""The maximum age of the last snapshot check, which runs every day."""
+OVERDUE_AGE_RATIO = 2.0
+"""A ratio of age to maximum age that fires the alarm, as any value above 1 does."""
+MAX_SNAPSHOT_AGE_INTERVALS = 2
+"""The default maximum age of the newest snapshot, in intervals of the schedule."""
+
+
+def find_warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
+    """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
+    if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
+        yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from find_early_warnings(observed.evidence, observed.now)
+    yield from _find_snapshot_warnings(observed)
+    if check_problem := find_snapshot_check_problem(observed):
+        yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
+    lifetimes = {
+        f"the certificate of {member_report.member.label}": member_report.certificate_days
+        for member_report in members
+    }
+    for name, days in {
+        "the function's certificate": get_days_until_function_certificate_expires(observed),
+        **lifetimes,
+    }.items():
+        # Provider renews certificates two years before they expire.
+        if days is not None and days < CERTIFICATE_WARNING_DAYS:
+            text = f"{name} ends in {days:.0f} days, and was not renewed"
+            remedy = "see the log of Provider" + (", or replace the member" if name in lifetimes else "")
+            yield Problem("certificate", text, remedy, REPAIR_COMMAND)
+    yield from _find_client_certificate_warnings(members, observed)
+    nearly_full = [
+        member
+        for member in members
+        if member.quota_used >= NEARLY_FULL_FRACTION and _has_outdated_quota(member, observed)
+    ]
+    if nearly_full:
+        labels = format_member_labels(member.member for member in nearly_full)
+        text = f"the quota of {labels} is smaller than QuotaBackendBytes"
+        yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
+    managed_by_name = {managed.name: managed for managed in observed.state.members}
+    if slow_members := [
+        name
+        for name, candidate in managed_by_name.items()
+        if is_quota_larger_than_memory(candidate.launch_settings.get("InstanceType", ""), candidate.quota)
+    ]:
+        yield Problem(
+            "memory",
+            f"the quota of {', '.join(slow_members)} is not smaller than the memory of the instance, so etcd would need"
+            " minutes to start with a full database",
+            "replace all members, with an InstanceType that has twice the quota as memory",
+        )
+    if outdated_members := [
+        name
+        for name, managed in managed_by_name.items()
+        if managed.launch_settings["Release"] != AGENT_VERSION
+    ]:
+        text = f"an older release has made {', '.join(outdated_members)}, without later fixes"
+        yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
+    if observed.image_lookup_problem:
+        yield observed.image_lookup_problem
+    if observed.newest_image and observed.image_creation_times.get(observed.newest_image) is None:
+        text = f"new members would get the image {observed.newest_image}, which no longer exists"
+        yield Problem("outdated", text, "change ImageId")
+
+
+def _find_client_certificate_warnings(
+    members: Iterable[MemberReport], observed: Observations
+) -> Iterable[Problem]:
+    if isinstance(observed.clients, Problem):
+        yield observed.clients
+        return
+    names = {
+        host: member_report.member.name or host
+        for member_report in members
+        for host in member_report.member.hosts
+    }
+    names |= {managed.identity.address: managed.name for managed in observed.state.members}
+    copy_bucket = observed.copy_status.bucket if observed.copy_status else ""
+    yield from clients.find_crl_delivery_problems(
+        observed.clients, names, copy_bucket, observed.state.members
+    )
+    yield from clients.find_certificate_warnings(
+        observed.clients, observed.authorities, observed.now, CERTIFICATE_WARNING_DAYS
+    )
+
+
+def _has_outdated_quota(member: MemberReport, observed: Observations) -> bool:
+    """Return whether the member has a smaller quota than a new member would get."""
+    managed = find_managed_member(observed.state, member.member)
+    return managed is not None and managed.quota < observed.quota
+
+
+def compute_max_snapshot_age(rate: str, hours: int) -> float | None:
+    """Return how many seconds old the newest snapshot may be before it counts as overdue.
+
+    The limit is ``hours``. If that is 0, the limit is two intervals of ``rate``, which is an EventBridge schedule
+    such as ``rate(1 hour)``. If ``hours`` is 0 and the schedule is ``off`` or a ``cron`` expression, there is no
+    limit, and the result is None.
+    """
+    if hours:
+        return hours * 3600.0
+    match = re.fullmatch(r"rate\(([0-9]+) (minute|hour|day)s?\)", rate)
+    return MAX_SNAPSHOT_AGE_INTERVALS * int(match[1]) * _UNIT_SECONDS[match[2]] if match else None
+
+
+def compute_snapshot_age_ratio(observed: Observations) -> float | None:
+    """Return the age of the newest snapshot divided by its maximum age, or None if there is no maximum."""
+    since = observed.snapshot_at
+    if since is None:
+        since = observed.state.lock.started_at  # A new cluster has no snapshot yet.
+    return (observed.now - since) / observed.max_snapshot_age if observed.max_snapshot_age else None
+
+
+def compute_offsite_copy_age_ratio(observed: Observations) -> float | None:
+    """Return the age of the newest offsite snapshot copy divided by the maximum age of a snapshot.
+
+    The result is None if the stack makes no copies. If there is no maximum age, a failed copy counts as overdue,
+    and the result is otherwise None.
+    """
+    if not observed.copy_status:
+        return None
+    if not observed.max_snapshot_age:
+        return OVERDUE_AGE_RATIO if observed.copy_status.problem else None
+    return (
+        observed.now - (observed.copy_status.taken_at or observed.state.lock.started_at)
+    ) / observed.max_snapshot_age
+
+
+def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
+    """Yield warnings if the newest snapshot is too old, or if its offsite copy has failed or is too old."""
+    copy_status, hours = observed.copy_status, (observed.max_snapshot_age or 0) / 3600
+    if (compute_snapshot_age_ratio(observed) or 0) > 1:
+        summary = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
+        yield Problem(
+            "snapshot", f"{summary}; there should be one from the last {hours:g} hours", "", SNAPSHOT_COMMAND
+        )
+    if copy_status and copy_status.problem:
+        yield Problem("snapshot", f"the newest snapshot was not copied: {copy_status.problem}")
+    elif copy_status and (compute_offsite_copy_age_ratio(observed) or 0) > 1:
+        yield Problem(
+            "snapshot", f"{copy_status.bucket} has no copy of the last {hours:g} hours", "", SNAPSHOT_COMMAND
+        )
+
+
+def find_snapshot_check_problem(observed: Observations) -> str:
+    """Return a message if the daily test restore of a snapshot has failed or is overdue, or an empty string."""
+    last_check, max_age = observed.last_check, observed.max_check_age
+    if max_age is None:
+        return ""
+    if last_check and last_check.problem:
+        return f"the check of {last_check.snapshot} failed: {last_check.problem}"
+    if observed.now - (last_check.finished_at if last_check else observed.state.lock.started_at) > max_age:
+        return f"no snapshot was checked in the last {max_age / 3600:g} hours"
+    return ""
+
+
+def _suggest_command_to_fix_snapshot_check(observed: Observations) -> str:
+    """Return the shell command that an operator should run after the test restore of a snapshot has failed.
+
+    If the test hit a limit that is still in place, the command increases that limit. Otherwise, the command repeats
+    the test.
+    """
+    last = observed.last_check
+    if last and last.command and observed.check_memory_mb <= last.memory_mb:
+        return last.command
+    return f"{SNAPSHOT_COMMAND} --check"

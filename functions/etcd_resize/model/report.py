@@ -1,0 +1,186 @@
+"""Define the health report, as the health function returns it and as the command reads it.
+
+The field names are the keys of the JSON, so they must not change. Each default stands for a report of an earlier
+release that lacks the key. Times are in seconds and sizes in bytes, and None means unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
+from etcd_resize.model.peer_links import PeerLinks
+
+HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
+
+
+@dataclass(frozen=True)
+class ReportedMember:
+    """A member that etcd lists, and what it has answered."""
+
+    id: str = ""
+    name: str = ""
+    """The member's name, or empty if it has never started."""
+    endpoint: str = ""
+    """The member's client URL, or its peer URL if it has no client URL yet."""
+    healthy: bool = False
+    problem: str = ""
+    leader: bool = False
+    learner: bool = False
+    reachable: bool | None = None
+    """Whether the member has reported its status, which needs no quorum."""
+    follows: str = ""
+    """The ID of the leader according to this member, or empty if it has named none."""
+    version: str = ""
+    term: int = 0
+    applied: int = 0
+    lag: int = 0
+    db_size: int = 0
+    db_in_use: int = 0
+    quota_used: float = 0.0
+    read_seconds: float | None = None
+    write_seconds: float | None = None
+    certificate_days: float | None = None
+    image: str = ""
+    image_days: float | None = None
+    newer_image: str = ""
+    serves_v2: bool | None = None
+
+    @property
+    def address(self) -> str:
+        """Return the host part of the member's endpoint."""
+        return parse_host(self.endpoint) or self.endpoint
+
+    @property
+    def has_answered(self) -> bool:
+        """Return whether the member has reported its status. Up to release 0.7, only its version shows that."""
+        return bool(self.version) if self.reachable is None else self.reachable
+
+
+def build_reported_member(member: Member, view: ClusterView) -> ReportedMember:
+    """Build the part of a member's entry that a view of the cluster can provide."""
+    health = member.health
+    return ReportedMember(
+        id=format_hex_id(member.id),
+        name=member.name,
+        endpoint=next(iter((*member.client_urls, *member.peer_urls)), ""),
+        healthy=health.serving,
+        problem=health.problem,
+        leader=member is view.leader,
+        learner=member.is_learner,
+        reachable=health.reachable,
+        follows=format_hex_id(health.leader) if health.leader else "",
+        version=health.version,
+        term=health.term,
+        applied=health.raft_index - health.pending_entries,
+        db_size=health.db_size,
+        db_in_use=health.db_in_use,
+        read_seconds=health.read_seconds or None,
+    )
+
+
+@dataclass(frozen=True)
+class StoredMember:
+    """A member that the stored state lists. It is known even if no member responds."""
+
+    name: str
+    address: str
+    instance: str
+    quota: int = 0
+
+
+@dataclass(frozen=True)
+class MemberFigures:
+    """What the agent, the metrics and the earlier checks say about one of the stack's members."""
+
+    responding: bool | None = None
+    """Whether etcd responds at its client port, if only with its metrics."""
+    running: bool | None = None
+    """Whether the agent finds a process of etcd."""
+    data_lost: bool | None = None
+    fatal_error: str | None = None
+    disk_free: int | None = None
+    disk_size: int | None = None
+    disk_read_only: bool | None = None
+    memory_kills: int | None = None
+    open_files: int | None = None
+    max_open_files: int | None = None
+    started_at: float | None = None
+    leader_changes: int | None = None
+    slow_fsyncs: int | None = None
+    dropouts: int | None = None
+
+
+@dataclass(frozen=True)
+class ReportedFindings:
+    """The problems that the health function has found, and those that it expects."""
+
+    problems: tuple[Problem, ...] = ()
+    warnings: tuple[Problem, ...] = ()
+
+
+@dataclass(frozen=True)
+class HealthReport:
+    """The health of a cluster at one moment."""
+
+    text: tuple[str, ...] = ()
+    """The report as lines of text, or the reason why there is no report."""
+    cluster: str = ""
+    state: str = ""
+    """HEALTHY, DEGRADED, or UNAVAILABLE if no member serves the functions. It is empty if there is no report."""
+    cluster_id: str | None = None
+    has_quorum: bool = False
+    """Whether a voter has served the functions. False does not prove that the quorum is lost."""
+    version: str = ""
+    newer_version: str = ""
+    wanted: int = 0
+    present: int = 0
+    members: tuple[ReportedMember, ...] = ()
+    """The members that etcd lists. There are none if no member has reported its status."""
+    elected: str = ""
+    """The ID of the leader that a majority follows, even if it is too slow to serve reads."""
+    managed: tuple[StoredMember, ...] = ()
+    links: PeerLinks | None = None
+    causes: tuple[Problem, ...] = ()
+    """Why members are not healthy. Each cause has the name of its member."""
+    evidence: Mapping[str, MemberFigures] = field(default_factory=dict)
+    """The figures of the stack's members, by name."""
+    downgrade_target: str = ""
+    alarms: tuple[str, ...] = ()
+    ghosts: tuple[str, ...] = ()
+    strays: tuple[str, ...] = ()
+    snapshot_age: float | None = None
+    snapshot_used: float | None = None
+    copy_age: float | None = None
+    snapshot_checked: Mapping[str, Any] | None = None
+    certificate_days: float | None = None
+    rejected_clients: tuple[str, ...] | None = None
+    healing: str = "off"
+    refreshing: str = "off"
+    recovering: bool = False
+    unstopped: tuple[str, ...] = ()
+    """The IDs of the instances that a recovery could not stop."""
+    abandoned: tuple[str, ...] = ()
+    """The names of the members that a recovery has left behind with the old cluster's data."""
+    problems: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    """The ``findings`` as sentences, which the command of release 0.5 reads."""
+    findings: ReportedFindings = ReportedFindings()
+
+    @property
+    def is_login_rejected(self) -> bool:
+        """Return whether etcd rejects the functions' login. It has a quorum then, but its members are unknown."""
+        return self.state == DEGRADED and not self.members
+
+    def select_problems(self, *kinds: ProblemKind) -> list[Problem]:
+        """Return the problems and the warnings of these kinds."""
+        return [
+            problem for problem in (*self.findings.problems, *self.findings.warnings) if problem.kind in kinds
+        ]
+
+    def list_affected_members(self, kind: ProblemKind) -> list[str]:
+        """Return the ``member`` of each problem of this kind, which is an ID, a name, or empty."""
+        return [problem.member for problem in self.select_problems(kind)]

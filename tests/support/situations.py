@@ -1,0 +1,19 @@
+"""Diagnose health reports that a test has as JSON data."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.summary import format_health_headline
+
+
+def parse_situation(document: dict[str, Any], *arguments: Any, **fields: Any) -> Situation:
+    return Situation(parse_report(document), *arguments, **fields)
+
+
+def format_headline(document: dict[str, Any], *arguments: Any, **fields: Any) -> str:
+    situation = parse_situation(document, *arguments, **fields)
+    return format_health_headline("etcd", situation, diagnose_problems(situation))
