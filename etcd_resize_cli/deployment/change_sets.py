@@ -27,7 +27,7 @@ from etcd_resize_cli.cloud.stacks import (
     require_cluster_stack,
     require_updatable,
 )
-from etcd_resize_cli.deployment import hcl, parameters, preflight, preview, release_template
+from etcd_resize_cli.deployment import existing_cluster, hcl, parameters, preflight, preview, release_template
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
 
@@ -79,6 +79,7 @@ class StackChanger:
         if stack and stack.was_created:
             image_parameter.require_image_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
+            self._print_join_warnings({**stack.parameters, **requested})
             return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
         self.echo(
             f"{self.name} is a new stack, in the account {self.account.account_id}"
@@ -100,6 +101,7 @@ class StackChanger:
                 " gateway, or set PublicAddresses=on."
             )
         self._run_preflight(requested, {})
+        self._print_join_warnings(requested)
         url = upload()
         if stack:
             self._delete_failed_stack(stack)
@@ -125,8 +127,13 @@ class StackChanger:
         self._run_preflight(requested, stack.parameters)
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
+    def _print_join_warnings(self, values: Mapping[str, str]) -> None:
+        for line in existing_cluster.describe_join({**release_template.get_parameter_defaults(), **values}):
+            self.echo(line)
+
     def _run_preflight(self, requested: Mapping[str, str], before: Mapping[str, str]) -> None:
         networks.refuse_vpc_change(before, requested)
+        existing_cluster.parse_options_parameter(requested)
         preflight.run_preflight_checks(
             self.account,
             self.name,

@@ -8,6 +8,7 @@ them with ``from``. Only the handlers of custom resources turn an exception into
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
@@ -150,6 +151,21 @@ class Missing(Refused):
     def __init__(self, *keys: str) -> None:
         self.keys = tuple(sorted(keys))
         super().__init__(f"the bucket has no {', '.join(self.keys)}", f"run {REPAIR_COMMAND}, then try again")
+
+
+class CannotJoin(Refused):
+    """New members would fail to join an existing cluster, or would harm it."""
+
+    @classmethod
+    def from_problems(cls, problems: Sequence[Problem]) -> Self:
+        """Create an error that lists every problem with its remedy.
+
+        The message is not shortened, because the function's log is deleted with a stack whose creation has failed.
+        """
+        causes = " ".join(f"({number}) {problem}." for number, problem in enumerate(problems, 1))
+        error = cls(f"cannot join the existing cluster: {causes if problems[1:] else problems[0]}", "")
+        error.args = (error.full_message,)
+        return error
 
 
 class MalformedRecord(Refused):

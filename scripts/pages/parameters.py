@@ -23,6 +23,8 @@ DOCUMENTATION_LINKS = {
     "Domain": "design.md#names",
     "EtcdUser": "etcd-auth.md",
     "EtcdVersion": "replacing.md#upgrade-etcd",
+    "ClientCertAuth": "existing-cluster.md#with-authentication",
+    "EtcdOptions": "etcd-options.md",
     "ExistingEndpoints": "existing-cluster.md",
     "ExistingTlsBucketKey": "existing-cluster.md#with-tls",
     "HealAfterMinutes": "production.md#replace-dead-members-automatically",

@@ -6,6 +6,7 @@ import json
 import ssl
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,16 +15,27 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
 from tests.support.installers import (
     INSTALLERS,
+    IS_CA,
+    KUBESPRAY,
+    PERCONA,
     PIGSTY,
     ROOT_PASSWORD,
     InstallerCluster,
     Layout,
+    issue_certificate,
     run_installer_cluster,
+    write_revocation_list,
 )
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+
+PAGE = read_command_blocks("docs/existing-cluster.md")
+(IMPORT_CRL_COMMANDS,) = PAGE["Import the revocation list"]
+(SNAPSHOT_COMMANDS,) = PAGE["Migrate through a snapshot"]
 
 
 def write_through_json_gateway(old: InstallerCluster, url: str, operations: int) -> None:
@@ -70,3 +82,51 @@ def test_clients_use_the_new_member_with_unchanged_credentials(
 
         world.delete()
         assert old.run_etcdctl("member", "list") == old_members
+
+
+@pytest.mark.long
+def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_ca(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "join-revoked")
+    desk = DocShell(world, tmp_path / "desk")
+    for name, issuer in (("root", "root"), ("ca", "root")):
+        issue_certificate(desk.folder, name, issuer, IS_CA)
+    with run_installer_cluster(KUBESPRAY, playground, desk.folder, size=1) as old:
+        parameters = old.prepare_join_parameters(playground)
+        write_revocation_list(desk.folder, "client")
+        desk.run_commands(
+            IMPORT_CRL_COMMANDS, {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]}
+        )
+        deploy = f"etcd-resize deploy ClusterSize=1 {' '.join(map('='.join, parameters.items()))} VpcId=… SubnetIds=…"
+        assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])
+        assert "revocation list" in desk.deploy([deploy]).partition("the release is uploaded")[0]
+        new_urls = [f"https://{world.machines[0].address}:2379"]
+        assert old.try_etcdctl("get", "key", endpoints=new_urls).returncode
+        issue_certificate(desk.folder, "client", "ca", "extendedKeyUsage=clientAuth")
+        old.run_etcdctl("get", "key", endpoints=new_urls)
+        world.delete()
+
+
+@pytest.mark.long
+def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "migrated")
+    desk = DocShell(world, tmp_path / "desk")
+    issue_certificate(tmp_path, "jwt", "jwt")
+    tokens = {"auth-token": "jwt,priv-key={folder}/jwt-key.pem,sign-method=RS256"}
+    with run_installer_cluster(
+        replace(PERCONA, options=tokens, has_users=True), playground, tmp_path, 1
+    ) as old:
+        old.run_etcdctl("put", "key", "old value")
+        secret = old.prepare_join_parameters(playground)["EtcdPasswordSecret"]
+        playground.client("s3").create_bucket(Bucket=secret)
+        setup = f"export ETCDCTL_ENDPOINTS={old.endpoints[0]} ETCDCTL_USER=root:{ROOT_PASSWORD}"
+        parameters = f"ClusterSize=1 Tls=off EtcdUser=root EtcdPasswordSecret={secret} VpcId=… SubnetIds=…"
+        desk.deploy(
+            [setup, *SNAPSHOT_COMMANDS],
+            {"my-bucket": secret, "--stack migrated": f"--stack migrated {parameters}"},
+        )
+    new_urls = [f"http://{world.machines[0].address}:2379"]
+    assert old.run_etcdctl("get", "key", endpoints=new_urls) == "key\nold value\n"

@@ -134,7 +134,7 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
                 1, ExistingTlsBucketKey=f"{bucket}/wrong.json", TimeoutSeconds="5", ExistingEndpoints=seed
             )
             assert refused.status == "ROLLBACK_COMPLETE"
-            assert "TLS: the member's certificate is from another certificate authority" in refused.reason
+            assert "ExistingTlsBucketKey does not verify the client URL" in refused.reason
             invalid.tear_down()
             valid = new_world(playground, "fourth")
             valid.client_bundle = lambda: existing.issue_client_credentials(pki.CLIENT_SUBJECT)

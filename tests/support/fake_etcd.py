@@ -29,6 +29,7 @@ from etcd_resize.model.membership import (
     format_hex_id,
     is_tls,
 )
+from etcd_resize.model.port_probes import PortProbe, PortProbes
 from etcd_resize.model.records import KeyspaceSummary
 from tests.support.fake_clock import FakeClock
 
@@ -123,6 +124,20 @@ class FakeCluster:
             )
             cluster.started_at[member_id] = clock.now - 60
         return cluster
+
+    def probe_ports(
+        self, client_urls: Sequence[str], peer_urls: Sequence[str], _: object, __: object, user: User | None
+    ) -> PortProbes:
+        """Describe members that have etcd's default quota, and are otherwise configured like the stack's."""
+        probe = PortProbe(
+            "", "accepted", requires_certificate=True, has_authentication=False, quota=2 * 1024**3
+        )
+        if self.root:
+            probe = replace(probe, has_authentication=True, issues_jwt=False, is_user_root=user == self.root)
+        return PortProbes(
+            tuple(replace(probe, url=url) for url in client_urls),
+            tuple(PortProbe(url, "accepted") for url in peer_urls),
+        )
 
     def connect(
         self, endpoints: Sequence[str], credentials: Credentials | None = None, user: User | None = None
@@ -327,6 +342,14 @@ class FakeGateway:
             raise Retryable("no answer in time")
         self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if not alarm.startswith("NOSPACE"))
         self.cluster.history.append("disarm")
+
+    def disarm_nospace_of_member(self, member_id: int) -> None:
+        disarmed = f"NOSPACE on {format_hex_id(member_id)}"
+        self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if alarm != disarmed)
+
+    def delete_key(self, key: str) -> None:
+        self.cluster.published.pop(key, None)
+        self.cluster.written.pop(key, None)
 
     def publish(self, key: str, text: str) -> None:
         if not self.cluster.has_quorum:

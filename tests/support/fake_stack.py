@@ -152,6 +152,7 @@ class FakeStack(FakeCloudFormation):
             self.clock,
             self.check_urls_reachable,
             self.can_resolve,
+            self.etcd.probe_ports,
         )
         return Services(
             proxy=ProxyClient(create_invoker(lambda: inside), self.clock),

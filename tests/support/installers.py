@@ -78,7 +78,12 @@ PIGSTY = Layout(
     client_name="pg-meta-1",
     has_users=True,
 )
-PERCONA = Layout("Percona", "3.5.36", options={"initial-cluster-token": "PostgreSQL_HA_Cluster_1"})
+PERCONA = Layout(
+    "Percona",
+    "3.5.36",
+    options={"initial-cluster-token": "PostgreSQL_HA_Cluster_1"},
+    parameters={"Tls": "off"},
+)
 KUBEADM = Layout(
     "kubeadm",
     options={
@@ -123,6 +128,21 @@ def issue_certificate(
         f"x509 -req -in {name}.csr {signer} -set_serial {number} -days 3650 -extfile {name}.ext -out {name}.pem",
     ):
         subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True)
+
+
+def write_revocation_list(folder: Path, *names: str) -> str:
+    """Revoke these certificates with ``ca.pem``. Write the list to ``revoked.crl`` in DER, and return it in PEM."""
+    (folder / "index").write_text("")
+    (folder / "number").write_text("01\n")
+    (folder / "ca.cnf").write_text("[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncrlnumber=number\n")
+    sign = "ca -config ca.cnf -cert ca.pem -keyfile ca-key.pem -md sha256"
+    for arguments in (
+        *(f"{sign} -revoke {name}.pem" for name in names),
+        f"{sign} -gencrl -crldays 30 -out revoked.pem",
+        "crl -in revoked.pem -outform DER -out revoked.crl",
+    ):
+        subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True)
+    return (folder / "revoked.pem").read_text()
 
 
 class InstallerCluster:

@@ -91,12 +91,14 @@ class CertificateAuthority:
             if numbers[0] not in trusted or trusted[0] not in numbers:
                 raise _build_ca_rotation_error(trusted, numbers)
             authorities = record.get("authorities") or (
-                {"1": _build_key_pair_record(record["certificate"], record["key"])} if record else {}
+                {"1": {name: record[name] for name in ("certificate", "key", "crl") if name in record}}
+                if record
+                else {}
             )
             for number in numbers:
                 if str(number) not in authorities:
                     new = pki.create_ca(self._cluster, self._clock.time(), number)
-                    authorities[str(number)] = _build_key_pair_record(new.certificate, new.key)
+                    authorities[str(number)] = {"certificate": new.certificate, "key": new.key}
             # The signing CA is also stored at the top level, where release 0.2 expects it.
             document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
             if trusted == numbers and CRL_CUTOFF_KEY in record:  # The CAs are inherited.
@@ -229,6 +231,11 @@ class CertificateAuthority:
         subject = pki.build_application_subject(name, is_user=is_user)
         return pki.issue_client_certificate(self._signing_ca, subject, self._clock.time())
 
+    def issue_peer_probe_credentials(self) -> Credentials:
+        """Issue short-lived credentials that show whether existing members would accept a new member as their peer."""
+        signed = pki.issue_peer_probe_certificate(self._signing_ca, self._cluster, self._clock.time())
+        return Credentials(self.get_ca_bundle(), signed.certificate, signed.key)
+
     def read_shared_certificate(self) -> IssuedCertificate | None:
         """Return the serial number and expiry of the certificate that clients share, or None if there is none."""
         stored = self._read_shared_certificate_pem()
@@ -270,7 +277,7 @@ class CertificateAuthority:
             raise Refused(str(problem), "replace this member") from problem
         if signed is None:
             # The result becomes part of a signed command, so any text around the verified certificate is dropped.
-            return pki.parse_certificate(certificate_pem).certificate
+            return pki.parse_certificate(certificate_pem).certificate + self._signing_ca.chain
         while True:
             renewals = self._read_renewed_member_certificates()
             renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}
@@ -295,12 +302,35 @@ class CertificateAuthority:
     def build_crl(self) -> str:
         """Build the current certificate revocation list in PEM."""
         return pki.build_crl(
-            self._signing_ca, self._read_revoked_serials(), self._clock.time(), self._crl_cutoff
+            self._signing_ca,
+            self._read_revoked_serials(),
+            self._clock.time(),
+            self._crl_cutoff,
+            self._list_imported_serials(),
         )
 
     def count_revoked_certificates(self) -> int:
         """Return the number of certificates on the revocation list."""
-        return sum(until >= self._crl_cutoff for until in self._read_revoked_serials().values())
+        own_count = sum(until >= self._crl_cutoff for until in self._read_revoked_serials().values())
+        return own_count + len(self._list_imported_serials())
+
+    def _list_imported_serials(self) -> set[str]:
+        """Return the serial numbers on the revocation lists that came with the CAs.
+
+        The expiry of these certificates is unknown, so they stay until ``prune_crl`` finds that no member trusts
+        their CA any more.
+        """
+        document = self._ca_document
+        records = [
+            record
+            for number, record in document.get("authorities", {}).items()
+            if not self._crl_cutoff or int(number) in self.trusted_ca_numbers
+        ]
+        return {
+            serial
+            for record in (document, *records)
+            for serial in pki.parse_revoked_serials(record.get("crl"), record["certificate"])
+        }
 
     def prune_crl(self, numbers_in_use: Sequence[int]) -> None:
         """Leave the certificates of retired CAs out of future revocation lists.
@@ -319,6 +349,7 @@ class CertificateAuthority:
         # An entry stays on the list for at least the validity of a certificate after its revocation.
         document[CRL_CUTOFF_KEY] = cutoff = created + pki.CERTIFICATE_VALIDITY_DAYS * 86400
         has_retired_entries = any(until < cutoff for until in self._read_revoked_serials().values())
+        has_retired_entries |= any("crl" in record for record in document["authorities"].values())
         if has_retired_entries and self._key_store.replace_pki_object_if_unchanged(
             self._cluster, CA_DOCUMENT, _encode_json(document)
         ):
@@ -372,7 +403,9 @@ class CertificateAuthority:
             if extended == revoked or self._key_store.replace_pki_object_if_unchanged(
                 self._cluster, REVOKED_DOCUMENT, _encode_json(extended)
             ):
-                return pki.build_crl(self._signing_ca, extended, now, self._crl_cutoff)
+                return pki.build_crl(
+                    self._signing_ca, extended, now, self._crl_cutoff, self._list_imported_serials()
+                )
 
     def get_peer_common_name(self) -> str:
         """Return the common name that the members require in the certificates of their peers.
@@ -453,7 +486,7 @@ class CertificateAuthority:
         additional = [document["authorities"][str(number)] for number in document.get("trusted", [])[1:]]
         try:
             return [
-                pki.load_ca(authority.get("certificate"), authority.get("key"), now)
+                pki.load_ca(authority.get("certificate"), authority.get("key"), now, authority.get("crl"))
                 for authority in (document, *additional)
             ]
         except InvalidRequest as problem:
@@ -539,10 +572,6 @@ def _build_ca_rotation_error(trusted: Sequence[int], requested: Sequence[int]) -
         f"TlsAuthorities cannot go from {current} to {goal} at once",
         f"deploy {steps[0]} first, then {steps[1]}",
     )
-
-
-def _build_key_pair_record(certificate: str, key: str) -> dict[str, str]:
-    return {"certificate": certificate, "key": key}
 
 
 def _encode_json(document: Mapping[str, object]) -> bytes:

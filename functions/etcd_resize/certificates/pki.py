@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, cast
@@ -22,11 +22,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
+from etcd_resize.planning.clients import MAX_REVOKED_CERTIFICATES
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import (
         CertificateIssuerPrivateKeyTypes,
-        PublicKeyTypes,
+        CertificateIssuerPublicKeyTypes,
     )
 
 CA_VALIDITY_DAYS = 7305
@@ -39,6 +40,9 @@ after one year, with two years left."""
 CLOCK_SKEW_ALLOWANCE = timedelta(hours=2)
 """How far certificates are backdated, because an instance's clock may be behind at its first boot, until it is
 synchronized."""
+PROBE_VALIDITY = timedelta(minutes=15)
+"""The validity of the certificate with which the peer ports of an existing cluster are probed."""
+MAX_SERIAL_NUMBER = 2**159 - 1
 FUNCTION_SUBJECT = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "etcd-resize")])
 """The subject of the function's certificate. If authentication is enabled, etcd uses the common name as the user
 name."""
@@ -66,6 +70,8 @@ class CaKeyPair:
 
     certificate: str
     key: str = field(repr=False)
+    chain: str = ""
+    """The intermediate CAs that follow each issued certificate, for peers and clients that trust only the root."""
 
 
 def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
@@ -98,13 +104,18 @@ def get_ca_creation_time(authority: CaKeyPair) -> float:
     return (certificate.not_valid_before_utc + CLOCK_SKEW_ALLOWANCE).timestamp()
 
 
-def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
-    """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates."""
+def load_ca(certificate: object, key: object, now: float, crl: object = "") -> CaKeyPair:
+    """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates.
+
+    ``certificate`` may have further CA certificates in any order. ``crl`` is the CA's earlier revocation list.
+    """
     if not isinstance(certificate, str) or not isinstance(key, str):
         raise InvalidRequest("it must be JSON with the strings certificate and key")
     try:
-        parsed_certificate = x509.load_pem_x509_certificate(certificate.encode())
+        bundle = x509.load_pem_x509_certificates(certificate.encode())
         private_key = serialization.load_pem_private_key(key.encode(), password=None)
+        owners = [candidate for candidate in bundle if candidate.public_key() == private_key.public_key()]
+        parsed_certificate = (owners or bundle)[0]
         constraints = parsed_certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound as problem:
         raise InvalidRequest("the certificate is not a CA certificate") from problem
@@ -114,13 +125,54 @@ def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
         ) from problem
     if not constraints.ca:
         raise InvalidRequest("the certificate is not a CA certificate")
-    if _encode_public_key_der(private_key.public_key()) != _encode_public_key_der(
-        parsed_certificate.public_key()
-    ):
+    if not owners:
         raise InvalidRequest("the key does not belong to the certificate")
     if parsed_certificate.not_valid_after_utc.timestamp() <= now:
         raise InvalidRequest(f"the certificate expired on {parsed_certificate.not_valid_after_utc:%Y-%m-%d}")
-    return CaKeyPair(certificate, key)
+    if parsed_certificate != bundle[0]:  # The other functions take the first certificate as the issuer.
+        certificate = "".join(map(_encode_certificate_pem, dict.fromkeys((parsed_certificate, *bundle))))
+    revoked = parse_revoked_serials(crl, certificate)
+    # etcd compares each presented certificate with the list by serial number alone, whichever CA has issued it.
+    chain = (
+        ca for ca in _list_intermediates(parsed_certificate, bundle) if f"{ca.serial_number:x}" not in revoked
+    )
+    return CaKeyPair(certificate, key, "".join(map(_encode_certificate_pem, chain)))
+
+
+def _list_intermediates(
+    first: x509.Certificate, bundle: Sequence[x509.Certificate]
+) -> list[x509.Certificate]:
+    """Return ``first`` and its issuers in ``bundle`` in the order of the chain, without the root."""
+    chain: list[x509.Certificate] = []
+    current: x509.Certificate | None = first
+    while current and current.issuer != current.subject and current not in chain:
+        chain.append(current)
+        current = next((issuer for issuer in bundle if _has_signed(issuer, chain[-1])), None)
+    return chain
+
+
+def parse_revoked_serials(crl: object, ca_bundle: str) -> set[str]:
+    """Return the hexadecimal serial numbers on an imported revocation list, which may be absent.
+
+    Raises InvalidRequest unless the list is in PEM, and one of the CAs in ``ca_bundle`` has signed it. Like etcd,
+    this ignores the list's expiry.
+    """
+    if not crl:
+        return set()
+    if str(crl).count("BEGIN X509 CRL") > 1:
+        raise InvalidRequest("its field crl has several revocation lists, and etcd reads only one")
+    try:
+        parsed = x509.load_pem_x509_crl(str(crl).encode())
+    except ValueError as problem:
+        raise InvalidRequest("its field crl must be a revocation list in PEM") from problem
+    keys = (ca.public_key() for ca in x509.load_pem_x509_certificates(ca_bundle.encode()))
+    if not any(parsed.is_signature_valid(cast("CertificateIssuerPublicKeyTypes", key)) for key in keys):
+        raise InvalidRequest("the revocation list in its field crl is not signed by this CA")
+    if len(parsed) > MAX_REVOKED_CERTIFICATES:
+        raise InvalidRequest(f"its revocation list has more than {MAX_REVOKED_CERTIFICATES} entries")
+    if not all(0 < entry.serial_number <= MAX_SERIAL_NUMBER for entry in parsed):
+        raise InvalidRequest("its revocation list has a serial number that RFC 5280 does not allow")
+    return {f"{entry.serial_number:x}" for entry in parsed}
 
 
 def find_missing_strict_extensions(certificate: str) -> list[str]:
@@ -260,6 +312,15 @@ def issue_client_certificate(authority: CaKeyPair, subject: x509.Name, now: floa
     return replace(signed, key=_encode_private_key_pem(key))
 
 
+def issue_peer_probe_certificate(authority: CaKeyPair, cluster: str, now: float) -> SignedCertificate:
+    """Generate a key, and issue a short-lived client certificate with the common name of the cluster's members."""
+    key, subject = ec.generate_private_key(ec.SECP256R1()), _build_subject(build_peer_common_name(cluster))
+    signed = _sign_certificate(
+        authority, subject, key.public_key(), now, [ExtendedKeyUsageOID.CLIENT_AUTH], validity=PROBE_VALIDITY
+    )
+    return replace(signed, key=_encode_private_key_pem(key))
+
+
 def build_application_subject(name: str, *, is_user: bool) -> x509.Name:
     """Build the subject of an application's certificate.
 
@@ -282,14 +343,19 @@ def has_common_name(certificate_pem: str) -> bool:
 
 
 def build_crl(
-    authority: CaKeyPair, revoked: Mapping[str, float], now: float, omit_before: float = 0.0
+    authority: CaKeyPair,
+    revoked: Mapping[str, float],
+    now: float,
+    omit_before: float = 0.0,
+    imported: Iterable[str] = (),
 ) -> str:
     """Build and sign a certificate revocation list in PEM.
 
     ``revoked`` maps each serial number in hexadecimal to the time until which it stays on the list, in seconds
     since the epoch. A later revocation always stays longer, so the latest of these times only increases, and serves
     as the CRL number. An instance rejects a list with a lower number, which prevents an old list from being
-    replayed. Entries whose time is before ``omit_before`` count for that number, but are left out.
+    replayed. Entries whose time is before ``omit_before`` count for that number, but are left out. The serial numbers
+    in ``imported`` are always on the list.
 
     The list is valid for 20 years, so that its expiry never matters. etcd does not check that date.
     """
@@ -302,7 +368,7 @@ def build_crl(
         .next_update(issued_at + timedelta(days=CA_VALIDITY_DAYS))
         .add_extension(x509.CRLNumber(int(max(revoked.values(), default=0))), critical=False)
     )
-    for serial in sorted(serial for serial, until in revoked.items() if until >= omit_before):
+    for serial in sorted({*imported, *(serial for serial, until in revoked.items() if until >= omit_before)}):
         entry = (
             x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(issued_at).build()
         )
@@ -325,6 +391,8 @@ def _sign_certificate(
     now: float,
     key_usages: Sequence[x509.ObjectIdentifier],
     names: Sequence[x509.GeneralName] = (),
+    *,
+    validity: timedelta | None = None,
 ) -> SignedCertificate:
     issuer, signing_key, hash_algorithm = _load_signing_material(authority)
     issued_at = datetime.fromtimestamp(now, UTC)
@@ -335,7 +403,7 @@ def _sign_certificate(
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(issued_at - CLOCK_SKEW_ALLOWANCE)
-        .not_valid_after(_compute_expiry(issuer, now))
+        .not_valid_after(issued_at + validity if validity else _compute_expiry(issuer, now))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_build_key_usage(is_ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(key_usages), critical=False)
@@ -351,7 +419,8 @@ def _sign_certificate(
     builder = builder.add_extension(authority_key_id, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    return _to_signed_certificate(builder.sign(signing_key, hash_algorithm))
+    signed = _to_signed_certificate(builder.sign(signing_key, hash_algorithm))
+    return replace(signed, certificate=signed.certificate + authority.chain)
 
 
 def _to_signed_certificate(certificate: x509.Certificate) -> SignedCertificate:
@@ -425,7 +494,3 @@ def _encode_private_key_pem(key: ec.EllipticCurvePrivateKey) -> str:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     ).decode()
-
-
-def _encode_public_key_der(key: PublicKeyTypes) -> bytes:
-    return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)

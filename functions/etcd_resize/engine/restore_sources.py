@@ -74,7 +74,9 @@ class RestoreSources:
             find_quota_error(settings.quota, description.size)
             or releases.find_data_version_conflict(self.version, description.version, version_parameter)
             or find_restored_cluster_login_error(
-                description.admins, settings.user, tls=settings.tls_settings is not None
+                description.admins,
+                settings.user,
+                tls=settings.tls_settings is not None and settings.client_cert_auth,
             )
             or (
                 self._find_password_mismatch(description, login_remedy)

@@ -171,6 +171,13 @@ class Stack:
         services, tls = self.services, self.settings.tls_settings
         return CertificateAuthority(services.key_store, services.clock, self.cluster, tls) if tls else None
 
+    @property
+    def can_log_in_by_certificate(self) -> bool:
+        """Return whether all of the stack's current and future members take a certificate's common name as a user."""
+        return bool(self.authority and self.settings.client_cert_auth) and all(
+            managed.launch_settings["ClientCertAuth"] == "on" for managed in self.state.members
+        )
+
     def sign_agent_command(self, identity: Identity, text: str) -> str:
         """Fetch a challenge from an instance's agent, and return the command signed with the CA's key.
 

@@ -1,6 +1,6 @@
 """Call etcd's API, and probe all endpoints in parallel. This module makes no decisions.
 
-Only this module and ``key_values`` import etcd3 and grpc, and only the proxy function in the VPC uses them.
+Only this module, ``key_values`` and ``port_probes`` import etcd3 and grpc, and only the proxy function uses them.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from etcd_resize.model.records import KeyspaceSummary
 
 _T = TypeVar("_T")
 
-_NO_USER_MESSAGE = "user name is empty"
+NO_USER_MESSAGE = "user name is empty"
 """etcd's error for a call that has neither a token nor a certificate with a user name."""
 _LOGIN_FAILED_MESSAGE = "authentication failed"
 """etcd's error for a login with a wrong user name or password."""
@@ -68,13 +68,13 @@ def needs_login(message: str, *, logged_in: bool) -> bool:
     """
     return any(
         text in message
-        for text in (_STALE_TOKEN_MESSAGES if logged_in else (_NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES))
+        for text in (_STALE_TOKEN_MESSAGES if logged_in else (NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES))
     )
 
 
 def diagnose_auth_error(message: str, user: User | None) -> Problem | None:
     """Return a problem if the error message means that etcd rejects the user, or None for any other error."""
-    if _NO_USER_MESSAGE in message and user is None:
+    if NO_USER_MESSAGE in message and user is None:
         return Problem("login", "etcd asks for a user and a password", "set EtcdUser and EtcdPasswordSecret")
     if user and _LOGIN_FAILED_MESSAGE in message:
         remedy = (
@@ -118,7 +118,7 @@ def call_and_translate_errors(action: str, call: Callable[[], _T], user: User | 
     except (grpc.RpcError, etcd3.Etcd3Exception) as problem:
         details = describe_rpc_error(unwrap_rpc_error(problem))
         remedies = _PERMANENT_ERROR_REMEDIES | dict.fromkeys(
-            (_NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES), _describe_permission_remedy(user)
+            (NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES), _describe_permission_remedy(user)
         )
         remedy = next((remedy for text, remedy in remedies.items() if text in details), "")
         raise (Refused if remedy else Retryable)(f"cannot {action}: {details}", remedy) from problem
@@ -310,10 +310,15 @@ def create_client(
     )
 
 
-def _create_tls_context(credentials: Credentials) -> ssl.SSLContext:
+def create_tls_context(credentials: Credentials) -> ssl.SSLContext:
+    """Create a client's TLS context. It presents no certificate if the credentials have only a CA."""
     context = ssl.create_default_context(cadata=credentials.authority)
     # A CA that was created outside this stack may predate the strict X.509 rules.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # Like etcd, trust an intermediate CA without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if not credentials.certificate:
+        return context
     # The ssl module can load a key only from a file, so use a file that exists only in memory.
     with os.fdopen(os.memfd_create("client-credentials"), "w") as file:
         file.write(credentials.certificate + credentials.key)
@@ -333,9 +338,7 @@ def fetch_certificate_expiry(url: str, credentials: Credentials) -> float:
         socket.create_connection(
             (parts.hostname or "", parts.port or 0), PROBE_TIMEOUT_SECONDS
         ) as tcp_socket,
-        _create_tls_context(credentials).wrap_socket(
-            tcp_socket, server_hostname=parts.hostname
-        ) as tls_socket,
+        create_tls_context(credentials).wrap_socket(tcp_socket, server_hostname=parts.hostname) as tls_socket,
     ):
         certificate: Any = tls_socket.getpeercert()
     return ssl.cert_time_to_seconds(certificate["notAfter"])
@@ -365,6 +368,22 @@ MAX_PAGE_BYTES = 4 * 1024**2
 """The most that is read of a member's HTTP response. The page of metrics has about 160 KB."""
 DUMMY_USER = User("nobody", "-")
 """A user that does not exist. etcd can reject its login only while the cluster has a quorum."""
+
+
+def fetch_http_page(url: str, path: str, credentials: Credentials | None) -> str | None:
+    """Return the page that a member serves at its client URL, or None if the request does not succeed."""
+    host = urlsplit(url).netloc
+    connection = (
+        HTTPSConnection(host, timeout=PROBE_TIMEOUT_SECONDS, context=create_tls_context(credentials))
+        if credentials and is_tls(url)
+        else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
+    )
+    with closing(connection), suppress(OSError, HTTPException):
+        connection.request("GET", path)
+        response = connection.getresponse()
+        if response.status == HTTPStatus.OK:
+            return response.read(MAX_PAGE_BYTES).decode(errors="replace")
+    return None
 
 
 class EtcdClient:
@@ -808,6 +827,21 @@ class EtcdClient:
 
         self._call_on_voter(f"disarm the alarm {alarm}", disarm_all)
 
+    def disarm_nospace_of_member(self, member_id: int) -> None:
+        """Disarm the NOSPACE alarm that one member has raised, and no other alarm."""
+        request = etcdrpc.AlarmRequest(
+            action=etcdrpc.AlarmRequest.DEACTIVATE, memberID=member_id, alarm=_ALARM_TYPES[NOSPACE_ALARM]
+        )
+        self._call_on_voter(
+            f"disarm the alarm {NOSPACE_ALARM}",
+            lambda voter: voter.client.maintenancestub.Alarm(request, CHANGE_TIMEOUT_SECONDS),
+        )
+
+    def delete_key(self, key: str) -> None:
+        """Delete one etcd key, if it exists."""
+        request = etcdrpc.DeleteRangeRequest(key=key.encode())
+        self.call_kv_service(f"delete {key}", lambda stub: stub.DeleteRange(request, CHANGE_TIMEOUT_SECONDS))
+
     def publish(self, key: str, text: str) -> None:
         """Write ``text`` to the etcd key ``key``, so that the instances can read it."""
         request = etcdrpc.PutRequest(key=key.encode(), value=text.encode())
@@ -848,7 +882,7 @@ class EtcdClient:
 
         The check lists the members, which needs no login and adds nothing to etcd's Raft log.
         """
-        return self._fetch_http_page(self._get_member_url(member), "/v2/members") is not None
+        return fetch_http_page(self._get_member_url(member), "/v2/members", self._credentials) is not None
 
     def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
         """Read the metrics at these client URLs in parallel, and return them by URL.
@@ -856,29 +890,12 @@ class EtcdClient:
         A URL whose metrics cannot be read is left out. etcd serves its metrics without a login and without a quorum.
         """
         url_list = list(urls)
-        pages = self._pool.map(lambda url: self._fetch_http_page(url, "/metrics"), url_list)
+        pages = self._pool.map(lambda url: fetch_http_page(url, "/metrics", self._credentials), url_list)
         return {
             url: metrics
             for url, page in zip(url_list, pages, strict=True)
             if page and (metrics := parse_member_metrics(page))
         }
-
-    def _fetch_http_page(self, url: str, path: str) -> str | None:
-        """Return the page that a member serves at its client URL, or None if the request does not succeed."""
-        host = urlsplit(url).netloc
-        connection = (
-            HTTPSConnection(
-                host, timeout=PROBE_TIMEOUT_SECONDS, context=_create_tls_context(self._credentials)
-            )
-            if self._credentials and is_tls(url)
-            else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
-        )
-        with closing(connection), suppress(OSError, HTTPException):
-            connection.request("GET", path)
-            response = connection.getresponse()
-            if response.status == HTTPStatus.OK:
-                return response.read(MAX_PAGE_BYTES).decode(errors="replace")
-        return None
 
     def close(self) -> None:
         """Close all connections."""

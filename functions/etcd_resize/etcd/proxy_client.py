@@ -24,6 +24,7 @@ from etcd_resize.model.membership import (
     User,
 )
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.specs import InstanceStatus
 
@@ -234,6 +235,15 @@ class Gateway:
         """Return the metrics of each endpoint that serves them, by URL. This needs neither a login nor a quorum."""
         return {url: from_dict(MemberMetrics, data) for url, data in self._send_operation("metrics").items()}
 
+    def probe_ports(
+        self, client_urls: Sequence[str], peer_urls: Sequence[str], peer_credentials: Credentials | None
+    ) -> PortProbes:
+        """Find out how the members at these URLs are configured. This works even if etcd rejects the login."""
+        response = self._send_operation(
+            "probe_ports", client_urls=client_urls, peer_urls=peer_urls, peer_credentials=peer_credentials
+        )
+        return from_dict(PortProbes, response)
+
     def authorize(self) -> None:
         """Raise Refused if etcd requires authentication, and the Lambda functions' user lacks the root role."""
         self._call_mutating_operation("authorize")
@@ -317,6 +327,14 @@ class Gateway:
         # Release 0.4 knows only NOSPACE.
         alarm_argument: dict[str, Any] = {} if alarm == NOSPACE_ALARM else {"alarm": alarm}
         self._call_mutating_operation("disarm", **alarm_argument)
+
+    def disarm_nospace_of_member(self, member_id: int) -> None:
+        """Disarm the NOSPACE alarm that one member has raised, and no other alarm."""
+        self._call_mutating_operation("disarm_nospace_of_member", member_id=member_id)
+
+    def delete_key(self, key: str) -> None:
+        """Delete one etcd key, if it exists."""
+        self._call_mutating_operation("delete_key", key=key)
 
     def publish(self, key: str, text: str) -> None:
         """Write ``text`` to the etcd key ``key``, so that the members' instances can read it."""

@@ -22,7 +22,7 @@ from typing import Any
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
-from etcd_resize.etcd import key_values
+from etcd_resize.etcd import key_values, port_probes
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
@@ -39,6 +39,7 @@ from etcd_resize.model.membership import (
     format_hex_id,
 )
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
@@ -197,6 +198,7 @@ class EtcdProxy:
     clock: Clock
     check_urls_reachable: Callable[[Iterable[str]], None] = reachability.check_urls_reachable
     can_resolve: Callable[[str], bool] = reachability.can_resolve
+    probe_ports: Callable[..., PortProbes] = port_probes.probe_ports
     _etcd: EtcdClient | None = None
     _access: Any = None
     _last_used_at: float = 0.0
@@ -296,6 +298,16 @@ class EtcdProxy:
         examination = read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
         return {**to_dict(examination), "statuses": statuses.result()}
 
+    def _probe_member_ports(self, access: Event, arguments: Event) -> PortProbes:
+        credentials, peer_credentials = (
+            from_dict(Credentials, data) if data else None
+            for data in (access["credentials"], arguments["peer_credentials"])
+        )
+        user = from_dict(User, access["user"]) if access["user"] else None
+        return self.probe_ports(
+            arguments["client_urls"], arguments["peer_urls"], credentials, peer_credentials, user
+        )
+
     def _read_and_cache_cluster_view(self, etcd: EtcdClient) -> ClusterView:
         """Read the members and their health from etcd, and cache the result for the next operation."""
         self._last_view = view = etcd.observe_cluster()
@@ -321,6 +333,7 @@ class EtcdProxy:
             "examine": lambda: self._examine_cluster_and_instances(
                 etcd, arguments, event.get("instances", ())
             ),
+            "probe_ports": lambda: self._probe_member_ports(event["access"], arguments),
             "metrics": lambda: fetch_metrics_and_watch_suspect_links(
                 etcd, self.clock, event["access"]["endpoints"], None
             ),
@@ -474,6 +487,7 @@ _MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
 _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
     "authorize", "auth", "first_keys", "asks_for_users", "add_learner",
     "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
+    "disarm_nospace_of_member", "delete_key",
 )}  # fmt: skip
 """The methods of ``EtcdClient`` that other functions may call."""
 _KEY_OPERATIONS: Mapping[str, Callable[..., Any]] = {

@@ -107,9 +107,10 @@ def enable_authentication(context: MaintenanceContext) -> Attributes:
     rescue user makes it possible to undo the change.
     """
     settings = context.stack.settings
-    function_user = settings.user or (CERTIFICATE_USER if settings.tls_settings else "")
+    function_user = settings.user or (CERTIFICATE_USER if context.stack.can_log_in_by_certificate else "")
     if not function_user:
-        raise Refused("without TLS, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
+        condition = "with ClientCertAuth=off" if settings.tls_settings else "without TLS"
+        raise Refused(f"{condition}, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
     if context.gateway.asks_for_users():
         return {"Authentication": "enabled"}
     rescuer = User(RESCUE_USER, secrets.token_hex())

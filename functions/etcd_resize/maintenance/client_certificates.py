@@ -132,6 +132,11 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         stack.services.state_store.read_client_certificate_registry(stack.prefix)
     )
     kubernetes = previous.kubernetes if previous else request.kubernetes
+    if kubernetes and not stack.can_log_in_by_certificate:
+        raise Refused(
+            "Kubernetes logs in by certificate, which members with ClientCertAuth=off do not allow",
+            "run etcd-resize replace --all ClientCertAuth=on first",
+        )
     if kubernetes:
         _ensure_kubernetes_root_user(stack, name, dry_run=request.dry_run)
     reply = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}

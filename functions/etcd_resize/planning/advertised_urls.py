@@ -5,7 +5,7 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
@@ -39,15 +39,34 @@ def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Coll
         return parse_host(url) in unresolved_names or _is_local_host(parse_host(url))
 
     for member in members:
-        if member.peer_urls and all(map(is_unreachable, member.peer_urls)):
-            url = member.peer_urls[0]
-            advice = f"run etcdctl member update {format_hex_id(member.id)} --peer-urls={_mask_url_host(url)}"
-            return Refuse(f"{member.label} advertises the peer URL {url}, {_UNREACHABLE_TEXT}", advice)
-        if member.client_urls and all(map(is_unreachable, member.client_urls)):
-            url = member.client_urls[0]
-            advice = f"start it with --advertise-client-urls={_mask_url_host(url)}"
-            return Refuse(f"{member.label} advertises the client URL {url}, {_UNREACHABLE_TEXT}", advice)
+        urls = {
+            port: urls[0]
+            for port, urls in (("peer", member.peer_urls), ("client", member.client_urls))
+            if urls and all(map(is_unreachable, urls))
+        }
+        if urls:
+            places = " and ".join(f"the {port} URL {url}" for port, url in urls.items())
+            return Refuse(
+                f"{member.label} advertises {places}, {_UNREACHABLE_TEXT}", _build_remedy(member, urls)
+            )
     return None
+
+
+def _build_remedy(member: Member, urls: Mapping[str, str]) -> str:
+    """Describe how a member gets reachable URLs. ``urls`` has the unreachable ``peer`` URL, ``client`` URL, or both."""
+    flags = {"peer": "--listen-peer-urls", "client": "--advertise-client-urls"}
+    restart = "start it with " + " ".join(
+        f"{flags[port]}={_mask_url_host(url)}" for port, url in urls.items()
+    )
+    if "peer" not in urls:
+        return restart
+    peer_url = _mask_url_host(urls["peer"])
+    return f"{restart}, then run etcdctl member update {format_hex_id(member.id)} --peer-urls={peer_url}"
+
+
+def select_remote_urls(urls: Iterable[str]) -> list[str]:
+    """Return the HTTP and HTTPS URLs that do not refer to the local host."""
+    return [url for url in urls if url.startswith("http") and not _is_local_host(parse_host(url))]
 
 
 def _is_local_host(host: str) -> bool:

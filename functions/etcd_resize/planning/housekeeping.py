@@ -150,7 +150,7 @@ def plan_auto_defragmentation(
     draining: Collection[int],
     resizing: bool,
 ) -> Plan:
-    """Plan to defragment the voters whose databases contain enough unused space.
+    """Plan to defragment the stack's own voters whose databases contain enough unused space.
 
     The plan is empty while a resize is in progress (``resizing``), or while the cluster is unhealthy. It skips a
     member on which the quorum depends. Members that are skipped are considered again in the next run.
@@ -172,6 +172,7 @@ def plan_auto_defragmentation(
         member
         for member in view.voters
         if member.id not in progress.defragmented
+        and member.hosts & quotas.keys()
         and is_worth_defragmenting(member.health, quota)
         and not judge_restart(view, member).is_unsafe
     ]

@@ -273,9 +273,14 @@ stays small (0.5 GiB with values of 512 KiB written at full speed), because etcd
 """
 
 
+def compute_min_volume_gib(quota: int) -> int:
+    """Return the smallest root volume for a database of ``quota`` bytes."""
+    return SYSTEM_VOLUME_GIB + math.ceil(MAX_DATABASE_COPIES * quota / 1024**3)
+
+
 def find_volume_size_error(volume_gib: int, quota: int) -> Refused | None:
     """Return an error if a root volume is too small for a database of ``quota`` bytes, or otherwise None."""
-    min_gib = SYSTEM_VOLUME_GIB + math.ceil(MAX_DATABASE_COPIES * quota / 1024**3)
+    min_gib = compute_min_volume_gib(quota)
     if volume_gib >= min_gib:
         return None
     return Refused(

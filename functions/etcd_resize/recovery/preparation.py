@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -36,7 +37,7 @@ class DataPreparation:
         self.member_data = MemberDataClient(stack, state.stack_id, deadline)
         self.restore_sources = RestoreSources(
             stack.services,
-            stack.settings,
+            replace(stack.settings, client_cert_auth=stack.can_log_in_by_certificate),
             state.version or stack.stored_settings.version,
             request.leases,
             summarize=request.dry_run or bool(request.snapshot),

@@ -17,6 +17,7 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine.ca_import import backfill_peer_name_checks
+from etcd_resize.engine.departure import DepartedMemberAlarms, delete_stack_keys
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes, Services
@@ -249,6 +250,7 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
         # The cluster stays, and only this stack's members leave.
         if stack.settings.endpoints and reconciler.may_have_foreign_members():
             reconciler.resize(HEALTH_TIMEOUT_SECONDS)
+            delete_stack_keys(stack)
         else:
             take_final_snapshot_and_unprotect_instances(reconciler.executor)
     except Refused:
@@ -395,11 +397,13 @@ class ClusterReconciler:
         bootstrap_endpoints = (desired.identity.client_url for desired in self._desired_members[:1])
         gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
         loop, log_saver = self.executor.create_loop(gateway), LogSaver(self._stack, self._desired_members)
+        alarms = DepartedMemberAlarms(gateway, self._services.clock)
 
         def observe_and_save_logs() -> ObservedState:
             observed = self._observe_cluster_and_instances(gateway)
             if observed.view:
                 log_saver.start_due_uploads(observed.view)
+                alarms.disarm_after_departures(observed.view, self._stack.state.quotas)
             return observed
 
         def plan_next_steps(observed: ObservedState, progress: Progress) -> Plan:

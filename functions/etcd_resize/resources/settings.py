@@ -27,7 +27,7 @@ from etcd_resize.cloudformation.request import Request, Settings, parse_stored_s
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
-from etcd_resize.engine import ca_import
+from etcd_resize.engine import ca_import, existing_cluster
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -450,13 +450,7 @@ def _validate_and_prepare_settings(
     if state.restarts_on_new_instances:
         version = state.version
     elif state.members or settings.endpoints:
-        had_existing_endpoints = bool(dict(record.previous_properties).get("ExistingEndpoints"))
-        replaces_members = record.markers.current != record.previous_markers.current
-        changes_members = replaces_members or settings.size != len(state.members)
-        becomes_standalone = had_existing_endpoints and not settings.endpoints
-        view = _run_preflight_check(
-            stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
-        )
+        view, cluster_warnings = _check_running_cluster(stack, state, record, budget)
         if legacy_records and (
             obstacle := takeover.find_foreign_member_blocking_upgrade(
                 settings.cluster, request.stack_id, legacy_records, view
@@ -464,9 +458,8 @@ def _validate_and_prepare_settings(
         ):
             raise obstacle
         version = view.version
-        warnings.append(
-            _check_upgrade_keeps_v2_api(stack, state, record, view, changes_members=changes_members)
-        )
+        warnings += cluster_warnings
+    warnings.append(existing_cluster.check_logins_without_client_cert_auth(stack, state))
     longest_identity = Identity(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
     )
@@ -499,6 +492,25 @@ def _validate_and_prepare_settings(
     for warning in record.warnings:
         logger.warning("%s", warning)
     return record
+
+
+def _check_running_cluster(
+    stack: Stack, state: State, record: StoredSettings, budget: float
+) -> tuple[ClusterView, list[str]]:
+    """Raise Refused if the running cluster cannot take the new settings. Otherwise, return its view and warnings."""
+    settings = stack.settings
+    had_existing_endpoints = bool(dict(record.previous_properties).get("ExistingEndpoints"))
+    replaces_members = record.markers.current != record.previous_markers.current
+    changes_members = replaces_members or settings.size != len(state.members)
+    becomes_standalone = had_existing_endpoints and not settings.endpoints
+    with existing_cluster.add_join_obstacles_to_refusal(stack, state):
+        view = _run_preflight_check(
+            stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
+        )
+    return view, [
+        *existing_cluster.examine_existing_members(stack, state, view),
+        _check_upgrade_keeps_v2_api(stack, state, record, view, changes_members=changes_members),
+    ]
 
 
 def _check_upgrade_keeps_v2_api(

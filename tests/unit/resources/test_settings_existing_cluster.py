@@ -6,8 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.errors import MAX_REASON_LENGTH, Refused
+from etcd_resize.errors import MAX_REASON_LENGTH, Refused, Retryable
+from etcd_resize.model.plan import parse_first_step_from_log_line
+from etcd_resize.model.port_probes import PortProbes
 from tests.support import events
+from tests.support.fake_etcd import FakeCluster, FakeGateway
 from tests.support.fake_stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}
@@ -43,7 +46,10 @@ WILDCARD_ADDRESS = "0.0.0.0"  # noqa: S104 - somebody else's etcd listens there
 def test_unreachable_advertised_urls_are_refused_with_remedy(host: str) -> None:
     with pytest.raises(Refused) as refusal:
         JoiningStack(peer=f"http://{host}:2380").send_settings_event("Create")
-    assert f") advertises the peer URL http://{host}:2380, which no other machine can reach: run" in str(
+    assert f") advertises the peer URL http://{host}:2380, which no other machine can reach: start" in str(
+        refusal.value
+    )
+    assert " --listen-peer-urls=http://<its address>:2380, then run etcdctl member update " in str(
         refusal.value
     )
     assert str(refusal.value).endswith(" --peer-urls=http://<its address>:2380")
@@ -165,3 +171,28 @@ def test_delete_is_refused_if_foreign_members_would_lose_quorum() -> None:
     world.etcd.members = [member for member in world.etcd.members if member.name not in EXISTING_MEMBERS]
     world.send_cluster_event(members, "again", "Delete")
     assert world.instances.protected == set()
+
+
+def test_silent_ports_block_only_the_first_join(monkeypatch: pytest.MonkeyPatch) -> None:
+    joining, joined = JoiningStack(), FakeStack(existing=EXISTING_MEMBERS)
+    joined.create_cluster(1)
+    monkeypatch.setattr(FakeCluster, "probe_ports", lambda *_: PortProbes())
+    with pytest.raises(Refused, match="no member has answered"):
+        joining.send_settings_event("Create")
+    assert "no member has answered" in joined.send_settings_event(ClusterSize="2")["Warnings"]
+
+
+def test_failure_to_disarm_an_alarm_warns_and_does_not_block_the_deletion(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def time_out(_: FakeGateway, member_id: int) -> None:
+        raise Retryable("no answer in time")
+
+    world = FakeStack(existing=EXISTING_MEMBERS)
+    world.create_cluster(1)
+    world.etcd.alarms = (f"NOSPACE on {world.etcd.members[-1].id:x}",)
+    monkeypatch.setattr(FakeGateway, "disarm_nospace_of_member", time_out)
+    world.delete()
+    assert world.list_member_names() == [*EXISTING_MEMBERS]
+    printed_steps = [parse_first_step_from_log_line(line)[0] for line in caplog.messages]
+    assert sum("run etcdctl alarm disarm" in step for step in printed_steps) == 1

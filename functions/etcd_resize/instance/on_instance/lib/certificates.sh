@@ -9,11 +9,16 @@ extract_pem_blocks() {
 #
 # The certificate is verified as of its last second, so that neither the clock nor its expiry matters.
 is_issued_by() {
-    local expiry
+    local expiry option result
     expiry=$(openssl x509 -in "$2" -noout -enddate 2>/dev/null) || return
     expiry=$(date -u -d "${expiry#*=}" +%s) || return
-    # SSL_CERT_DIR excludes the CAs of the operating system. OpenSSL 1.0 succeeds after some errors, but prints them.
-    [ "$(SSL_CERT_DIR=/nonexistent openssl verify -attime $((expiry - 1)) -CAfile "$1" "$2" 2>/dev/null)" = "$2: OK" ]
+    # Like etcd, -partial_chain trusts an intermediate CA without its root. OpenSSL 1.0.1 does not have that option.
+    for option in '' -partial_chain; do
+        # SSL_CERT_DIR excludes the CAs of the operating system. OpenSSL 1.0 succeeds after some errors, but prints them.
+        result=$(SSL_CERT_DIR=/nonexistent openssl verify ${option:+"$option"} -attime $((expiry - 1)) -CAfile "$1" "$2" 2>/dev/null)
+        [ "$result" != "$2: OK" ] || return 0
+    done
+    return 1
 }
 
 has_member_key() {

@@ -1,0 +1,91 @@
+"""Remove what the stack's members leave behind in a cluster that has members of other owners.
+
+A failure is logged and is not raised, because it must never block the deletion of a stack.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+
+from etcd_resize.aws import call_with_retries
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.membership import (
+    HEALTH_KEY,
+    NOSPACE_ALARM,
+    ClusterView,
+    format_hex_id,
+    parse_alarm_member_id,
+)
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Clock
+from etcd_resize.model.specs import CRL_ETCD_KEY
+
+DISARM_TIMEOUT_SECONDS, DISARM_RETRY_INTERVAL_SECONDS = 10.0, 1.0
+
+logger = logging.getLogger(__name__)
+
+
+class DepartedMemberAlarms:
+    """Disarms the NOSPACE alarm of each of the stack's members as soon as that member has left.
+
+    etcd keeps the alarm of a removed member, and goes on refusing writes. If all members belong to the stack, their
+    quotas are known, and the plan of the resize disarms the alarm instead.
+    """
+
+    def __init__(self, gateway: Gateway, clock: Clock) -> None:
+        self._gateway, self._clock = gateway, clock
+        self._own_ids: set[int] = set()
+        """The IDs of the stack's members in all views so far."""
+        self._handled_ids: set[int] = set()
+
+    def disarm_after_departures(self, view: ClusterView, own_hosts: Collection[str]) -> None:
+        """Disarm the alarms of the stack's members that an earlier view had, and this view does not have."""
+        self._own_ids |= {member.id for member in view.members if member.hosts & {*own_hosts}}
+        current_ids = {member.id for member in view.members}
+        if current_ids <= self._own_ids:
+            return
+        alarmed_ids = filter(None, map(parse_alarm_member_id, view.find_alarms(NOSPACE_ALARM)))
+        for member_id in {int(text, 16) for text in alarmed_ids} - current_ids - self._handled_ids:
+            self._handled_ids.add(member_id)
+            if member_id in self._own_ids:
+                self._disarm_alarm(member_id)
+            else:  # This includes a member that an interrupted invocation has removed.
+                _warn_about_alarm(member_id, "its owner is unknown")
+
+    def _disarm_alarm(self, member_id: int) -> None:
+        try:
+            call_with_retries(
+                lambda: self._gateway.disarm_nospace_of_member(member_id),
+                (Retryable,),
+                DISARM_TIMEOUT_SECONDS,
+                DISARM_RETRY_INTERVAL_SECONDS,
+                self._clock,
+            )
+        except Refused as reason:
+            _warn_about_alarm(member_id, str(reason))
+
+
+def _warn_about_alarm(member_id: int, reason: str) -> None:
+    """Log the warning in the format of a plan, which the command prints while it follows the stack."""
+    logger.warning(
+        "%sclean up: Warning: the alarm NOSPACE of the removed member %s blocks all writes. If etcdctl alarm list"
+        " shows no other alarm, run etcdctl alarm disarm (the stack has not done so: %s)",
+        PLAN_LOG_PREFIX,
+        format_hex_id(member_id),
+        reason,
+    )
+
+
+def delete_stack_keys(stack: Stack) -> None:
+    """Delete the keys that the stack has written to an existing cluster, after its last member has left."""
+    tls = stack.settings.tls_settings
+    # A stack without a CA of its own shares the revocation list with the stack that has created the cluster.
+    keys = [HEALTH_KEY, *([CRL_ETCD_KEY] if tls and tls.adopted_ca_location else [])]
+    try:
+        gateway = stack.connect(stack.state)
+        for key in keys:
+            gateway.delete_key(key)
+    except (Refused, Retryable) as reason:
+        logger.warning("the keys %s may be left in the cluster: %s", ", ".join(keys), reason)

@@ -1,0 +1,135 @@
+"""Examine a running cluster before new members join it. ``planning.existing_cluster`` makes the decisions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+
+from etcd_resize.cloudformation.member_spec import collect_user_configuration
+from etcd_resize.cloudformation.request import Settings
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import CannotJoin, Problem, Refused, Retryable
+from etcd_resize.model.membership import ClusterView, Member, is_tls
+from etcd_resize.model.port_probes import PortProbes
+from etcd_resize.model.records import State
+from etcd_resize.planning import existing_cluster as decisions
+from etcd_resize.planning.advertised_urls import select_remote_urls
+
+PROBE_ATTEMPTS = 2
+"""How often the ports are probed while no member reveals how clients log in, as during an election."""
+_TOKEN_OPTION_PATTERN = re.compile(rb"(?:etcd_|-)auth.token(?!.ttl)", re.IGNORECASE)
+_LOGIN_PARAMETERS = ("ClientCertAuth", "EtcdUser", "EtcdPasswordSecret")
+
+
+@contextmanager
+def add_join_obstacles_to_refusal(stack: Stack, state: State) -> Iterator[None]:
+    """Extend a refusal of a first join with all other obstacles, so that one more deployment is enough."""
+    try:
+        yield
+    except Refused as refusal:
+        if state.members:
+            raise
+        try:
+            members = stack.connect(state).view().members
+        except (Refused, Retryable):
+            members = ()
+        try:
+            probes = _probe_ports(stack, state, members)
+        except (Refused, Retryable):
+            probes = PortProbes()
+        obstacles = decisions.find_join_obstacles(_summarize_settings(stack.settings), members, probes)
+        if not obstacles:
+            raise
+        # An obstacle of the same kind is the more precise description.
+        is_covered = any(obstacle.kind == refusal.problem.kind for obstacle in obstacles)
+        raise CannotJoin.from_problems(
+            obstacles if is_covered else [refusal.problem, *obstacles]
+        ) from refusal
+
+
+def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> list[str]:
+    """Compare the stack's settings with the members of the cluster that it joins, and return the warnings.
+
+    Raises CannotJoin if a first join would do harm. A stack that has already joined only gets warnings, because it
+    must still be able to replace and remove its members.
+    """
+    members = [member for member in view.members if not member.hosts & state.quotas.keys()]
+    if not (stack.settings.endpoints and members):
+        return []
+    try:
+        probes = _probe_ports(stack, state, members)
+    except (Refused, Retryable):
+        if not state.members:
+            raise
+        probes = PortProbes()
+    settings = _summarize_settings(stack.settings)
+    obstacles = decisions.find_join_obstacles(settings, members, probes)
+    obstacles += filter(None, [decisions.find_unknown_authentication(probes.clients)])
+    if obstacles and not state.members:
+        raise CannotJoin.from_problems(obstacles)
+    unreadable = decisions.describe_unreadable_settings(
+        dict(stack.settings.launch_settings), dict(stack.settings.etcd_options), tls=settings.tls
+    )
+    return [*map(str, (*obstacles, *decisions.find_join_warnings(settings, probes), unreadable))]
+
+
+def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:
+    """Raise Refused if ``ClientCertAuth=off`` would lock out the functions, or a client that the stack knows.
+
+    Otherwise, return a warning about other clients, or an empty string. The password is tested separately, because
+    the functions do not use it as long as their certificate works.
+    """
+    before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
+    is_unchanged = all(before.get(name) == after.get(name) for name in _LOGIN_PARAMETERS)
+    if is_unchanged or not stack.authority or stack.can_log_in_by_certificate:
+        return ""
+    registry = stack.services.state_store.read_client_certificate_registry(stack.prefix)
+    if names := [issued.name for issued in registry.newest_certificates if issued.kubernetes]:
+        raise Refused(
+            f"ClientCertAuth=off would lock out the clients that log in by certificate: {', '.join(names)}",
+            "set ClientCertAuth=on, or revoke these clients first",
+        )
+    urls = state.endpoints or stack.settings.endpoints
+    if not urls or state.restarts_on_new_instances:  # The restore checks the users in its snapshot.
+        return ""
+    clients = stack.connect(state).probe_ports(urls, (), None).clients
+    if problem := decisions.find_unknown_authentication(clients) or decisions.find_missing_function_login(
+        clients
+    ):
+        raise Refused.from_problem(problem)
+    if stack.settings.client_cert_auth or not any(probe.certificate_names_user for probe in clients):
+        return ""
+    text = "with ClientCertAuth=off, no client can log in to a new member by certificate"
+    return str(Problem("client", text, "give each client a password before you add or replace members"))
+
+
+def _summarize_settings(settings: Settings) -> decisions.NewMemberSettings:
+    return decisions.NewMemberSettings(
+        tls=settings.tls_settings is not None,
+        client_cert_auth=settings.client_cert_auth,
+        quota=settings.quota,
+        volume_gib=settings.volume_gib,
+        has_own_tokens=bool(_TOKEN_OPTION_PATTERN.search(collect_user_configuration(settings))),
+    )
+
+
+def _probe_ports(stack: Stack, state: State, members: Sequence[Member]) -> PortProbes:
+    """Probe the healthy voters among ``members``. Before the first join, ExistingEndpoints is probed, too."""
+
+    def select_urls(urls: Iterable[str]) -> list[str]:
+        return [url for url in select_remote_urls(urls) if is_tls(url) == bool(stack.authority)]
+
+    voters = [member for member in members if member.health.serving and not member.is_learner]
+    client_urls = {
+        *(() if state.members else stack.settings.endpoints),
+        *select_urls(url for voter in voters for url in voter.client_urls),
+    }
+    peer_urls = select_urls(url for voter in voters for url in voter.peer_urls)
+    peer_credentials = stack.authority.issue_peer_probe_credentials() if stack.authority else None
+    gateway = stack.connect(state)
+    for _ in range(PROBE_ATTEMPTS if voters else 1):
+        probes = gateway.probe_ports(sorted(client_urls), peer_urls, peer_credentials)
+        if not decisions.find_unknown_authentication(probes.clients):
+            break
+    return probes
