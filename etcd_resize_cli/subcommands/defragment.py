@@ -12,17 +12,31 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     fetch_health_report,
     get_cluster_stack,
-    invoke_function,
+    invoke_function_or_require_upgrade,
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     summary,
 )
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.subcommands.output import print_function_response
 
+COMPACTION_NOTICE = (
+    "This discards the history of all keys. Their current values and the leases stay.\n"
+    "Overwritten and deleted values can then be recovered only from a snapshot. A client that watches from an older"
+    " revision must read its keys again."
+)
 
-def run(account: Account, name: str, _: argparse.Namespace) -> int:
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize defragment``."""
+    parser.add_argument("--compact", action="store_true", help="first discard the history of old revisions")
+    add_yes_option(parser)
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
     stack, warning = get_cluster_stack(account, name), ""
     # The defragmentation does not need a health report.
@@ -30,8 +44,13 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
     if warning:
         print(f"Warning: {warning}", file=sys.stderr, flush=True)
+    if arguments.compact:
+        print(COMPACTION_NOTICE)
+        if not arguments.yes:
+            confirm_with_stack_name(name, "discard the history")
+    event = {"action": "compact" if arguments.compact else "defragment"}
     with create_console().status("defragmenting the members, one at a time"):
-        response = invoke_function(account, stack, "upkeep", {"action": "defragment"})
+        response = invoke_function_or_require_upgrade(account, stack, "upkeep", event)
     if warning:
         response.pop("Warning", None)
     print_function_response(response)

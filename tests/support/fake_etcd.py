@@ -337,6 +337,9 @@ class FakeGateway:
         in_use = self.cluster.get_health(member).db_in_use
         self.cluster.sizes[member.id] = (in_use, in_use)
 
+    def call_kv_service(self, action: str, call: object) -> None:
+        raise Retryable(f"cannot {action}: this fake has no keys")
+
     def disarm(self) -> None:
         if not self.cluster.has_quorum:
             raise Retryable("no answer in time")

@@ -22,6 +22,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import DesiredMember, Identity, build_client_url
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.specs import (
@@ -261,6 +262,9 @@ class FakeStack(FakeCloudFormation):
 
     def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
         return {identity: self._build_status(identity) for identity in identities}
+
+    def sample_cpu(self, identity: Identity) -> CpuSample | None:
+        return self.get_statuses([identity])[identity].cpu
 
     def request_challenge(self, identity: Identity) -> str:
         """Respond like an agent that knows no signatures."""

@@ -13,6 +13,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from queue import SimpleQueue
@@ -357,6 +358,7 @@ KEY_SEARCH_TIMEOUT_SECONDS = 30.0
 """The time for a search of all keys, which must end before the request to the proxy function times out."""
 DEFRAGMENT_TIMEOUT_SECONDS = 300.0
 """How long a member may take to defragment its database. It needs a few seconds per gigabyte."""
+_ALREADY_COMPACTED_MESSAGE = "required revision has been compacted"
 _ALARM_TYPES = {NOSPACE_ALARM: 1, CORRUPT_ALARM: 2}
 """etcd's numeric alarm types. etcd3 does not define the one for CORRUPT."""
 WAKE_INTERVAL_SECONDS = 1.0
@@ -800,6 +802,30 @@ class EtcdClient:
         while response is not None:
             yield response.blob
             response = call_and_translate_errors(action, lambda: next(stream, None), self._user)
+
+    def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision. This works under NOSPACE.
+
+        One request compacts all members, but waits only for the one that receives it. It is therefore repeated for
+        each healthy voter, which rejects it only when its own compaction has finished.
+        """
+        action = "compact the history"
+        revision = self._call_on_voter(
+            action,
+            lambda voter: voter.client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_TIMEOUT_SECONDS),
+        ).header.revision
+        request = etcdrpc.CompactionRequest(revision=revision, physical=True)
+
+        def compact_and_wait(member: Member) -> None:
+            try:
+                self._get_member_client(member).kvstub.Compact(request, DEFRAGMENT_TIMEOUT_SECONDS)
+            except grpc.RpcError as error:
+                if _ALREADY_COMPACTED_MESSAGE not in describe_rpc_error(error):
+                    raise
+
+        for member in self._healthy_voters:
+            self._call_and_log_in_if_refused(action, partial(compact_and_wait, member))
+        return int(revision)
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of ``member``. The member does not respond until the defragmentation has finished.

@@ -1,4 +1,4 @@
-"""Read and write the keys of clients on behalf of ``etcd-resize restore --prefix``. This runs in the proxy function.
+"""Read, measure and write the keys of clients. This runs in the proxy function.
 
 The requests are small and sequential, so that the cluster's other clients are not delayed. Arguments and results are
 JSON values, with keys in base64. No value is logged or appears in an error.
@@ -7,6 +7,7 @@ JSON values, with keys in base64. No value is logged or appears in an error.
 from __future__ import annotations
 
 import hashlib
+import time
 import urllib.request
 from collections.abc import Sequence
 from http.client import HTTPException
@@ -25,6 +26,7 @@ from etcd_resize.model.key_values import (
     encode_key,
     group_writes,
 )
+from etcd_resize.model.load import LiveData
 
 FIRST_RANGE_KEYS, MAX_RANGE_KEYS, RANGE_BYTES = 8, 256, 2 * 1024**2
 """The limits of one read. etcd can limit only the number of keys, so that number adapts to the size of the values."""
@@ -35,6 +37,10 @@ TRANSACTION_KEYS, TRANSACTION_BYTES = 100, 128 * 1024
 memory for members that lag behind."""
 MAX_RETURNED_KEY_BYTES = 1024
 """The length at which the key of a rejected write is truncated. It is needed only for a message."""
+MEASUREMENT_SECONDS, MEASUREMENT_BYTES, MEASUREMENT_RANGE_KEYS = 2.0, 128 * 1024**2, 64
+"""The limits of a measurement of the live data, and of each of its reads. The cluster is already in trouble then."""
+ENTRY_OVERHEAD_BYTES = 33
+"""What the database stores for each key apart from its protobuf message: a revision, and the header of the entry."""
 DOWNLOAD_TIMEOUT_SECONDS = 10.0
 _SIZE_LIMIT_MESSAGES = ("request is too large", "message larger than max", "too many operations in txn")
 """The errors of etcd and gRPC for a message that exceeds a limit. Such a request has changed nothing."""
@@ -63,6 +69,21 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> dict[str, Any]:
         limit = max(1, min(MAX_RANGE_KEYS, 4 * len(response.kvs), RANGE_BYTES // largest))
         revision = response.header.revision
     return {"keys": rows, "next_key": encode_key(next_key), "revision": revision}
+
+
+def measure_live_data(etcd: EtcdClient) -> LiveData:
+    """Add up the sizes of the current keys and values, which etcd does not report, until a limit is reached."""
+    deadline = time.monotonic() + MEASUREMENT_SECONDS
+    next_key, limit, keys, size = b"\0", FIRST_RANGE_KEYS, 0, 0
+    while True:
+        response = _read_range(etcd, next_key, b"\0", limit)
+        sizes = [pair.ByteSize() + ENTRY_OVERHEAD_BYTES for pair in response.kvs]
+        total_keys = keys + response.count
+        keys, size = keys + len(sizes), size + sum(sizes)
+        if not response.more or size >= MEASUREMENT_BYTES or time.monotonic() >= deadline:
+            return LiveData(total_keys, keys, size)
+        next_key = response.kvs[-1].key + b"\0"
+        limit = max(1, min(MEASUREMENT_RANGE_KEYS, 4 * len(sizes), RANGE_BYTES // max(sizes)))
 
 
 def _read_range(etcd: EtcdClient, start: bytes, end: bytes = b"", limit: int = 1) -> Any:

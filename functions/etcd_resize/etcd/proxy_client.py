@@ -13,6 +13,7 @@ from typing import Any
 
 from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
+from etcd_resize.model.load import LiveData
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
@@ -339,6 +340,14 @@ class Gateway:
     def publish(self, key: str, text: str) -> None:
         """Write ``text`` to the etcd key ``key``, so that the members' instances can read it."""
         self._call_mutating_operation("publish", key=key, text=text)
+
+    def measure_live_data(self) -> LiveData:
+        """Measure the current keys and values. This reads them, for up to two seconds."""
+        return from_dict(LiveData, self._call_operation_and_retry_with_new_password("measure_live_data"))
+
+    def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision."""
+        return int(self._call_mutating_operation("compact", seconds=DEFRAGMENT_TIMEOUT_SECONDS))
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of a member. The member does not respond until that has finished."""

@@ -14,7 +14,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain
 from operator import attrgetter
@@ -45,6 +45,7 @@ from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.assessment import assess_view
 from etcd_resize.planning.links import SILENCE_SECONDS, mark_silent_peers
+from etcd_resize.planning.load import STARVED_DELAY_SECONDS
 from etcd_resize.planning.rules import can_drain_member
 from etcd_resize.planning.safety import (
     judge_promotion,
@@ -169,6 +170,9 @@ def _probe_voter_write_certificate_and_v2_api(
     return VoterCheck(member.id, seconds, problem, etcd.fetch_certificate_expiry(member), serves_v2)
 
 
+SLOW_STATUS_SECONDS = 0.5
+"""If an agent needs longer than this for its status, the CPUs of the instances are sampled."""
+
 MAX_CONNECTION_IDLE_SECONDS = 30.0
 """Lambda freezes a function between events, so a connection that was idle for this long may be dead."""
 
@@ -288,15 +292,34 @@ class EtcdProxy:
             return self._read_and_cache_cluster_view(etcd), statuses.result()
 
     def _examine_cluster_and_instances(
-        self, etcd: EtcdClient, arguments: Event, identities: Iterable[Event]
+        self, etcd: EtcdClient, arguments: Event, identities: Sequence[Event]
     ) -> dict[str, Any]:
         """Examine the cluster, and add the statuses of these instances, which are read at the same time."""
+
+        def read_and_time_statuses() -> tuple[list[InstanceStatus], float]:
+            started_at = self.clock.monotonic()
+            return self._get_instance_statuses(identities), self.clock.monotonic() - started_at
+
         pool = ThreadPoolExecutor(1, thread_name_prefix="instances")
-        statuses = pool.submit(self._get_instance_statuses, identities)
+        statuses_future = pool.submit(read_and_time_statuses)
         # If the examination fails, its error must not wait for instances that hang.
         pool.shutdown(wait=False)
         examination = read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
-        return {**to_dict(examination), "statuses": statuses.result()}
+        statuses, seconds = statuses_future.result()
+        is_slow = (
+            seconds > SLOW_STATUS_SECONDS
+            or _get_slowest_read_seconds(examination.view) >= STARVED_DELAY_SECONDS
+        )
+        if statuses and is_slow:
+            with ThreadPoolExecutor(len(statuses), thread_name_prefix="cpu") as samplers:
+                statuses = [*samplers.map(self._add_cpu_sample, identities, statuses)]
+        return {**to_dict(examination), "statuses": statuses}
+
+    def _add_cpu_sample(self, identity: Event, status: InstanceStatus) -> InstanceStatus:
+        """Return the status with a CPU sample. Only an agent that has just reported a running etcd is asked."""
+        if status.etcd_uptime_seconds is None:
+            return status
+        return replace(status, cpu=self.agent_client.sample_cpu(from_dict(Identity, identity)))
 
     def _probe_member_ports(self, access: Event, arguments: Event) -> PortProbes:
         credentials, peer_credentials = (
@@ -487,14 +510,15 @@ _MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
 _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
     "authorize", "auth", "first_keys", "asks_for_users", "add_learner",
     "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
-    "disarm_nospace_of_member", "delete_key",
+    "disarm_nospace_of_member", "delete_key", "compact",
 )}  # fmt: skip
 """The methods of ``EtcdClient`` that other functions may call."""
 _KEY_OPERATIONS: Mapping[str, Callable[..., Any]] = {
     "read_key_page": key_values.read_key_page,
+    "measure_live_data": key_values.measure_live_data,
     "write_batch": key_values.write_batch,
 }
-"""The operations on the keys of clients, which the restore of a prefix needs."""
+"""The operations on the keys of clients."""
 
 
 @cache

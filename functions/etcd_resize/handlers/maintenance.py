@@ -18,7 +18,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.maintenance import authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
-from etcd_resize.maintenance.defragmentation import auto_defragment, defragment_all
+from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
 from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import TakeSnapshot
@@ -86,6 +86,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
 ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
     "snapshot": take_snapshot_and_copy_offsite,
     "defragment": defragment_all,
+    "compact": compact_and_defragment,
     "tidy": auto_defragment,
     "upkeep": lambda context: {**take_snapshot_and_copy_offsite(context), **auto_defragment(context)},
     "list-users": authentication.list_users_and_access_gaps,

@@ -14,8 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TypeAlias
 
 from etcd_resize.errors import Retryable
-from etcd_resize.instance.agent_status import parse_status
+from etcd_resize.instance.agent_status import parse_cpu_sample, parse_status
 from etcd_resize.instance.instance_files import AGENT_PORT
+from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import SIGNED_PROTOCOL, InstanceStatus
 
@@ -24,6 +25,8 @@ Signer: TypeAlias = Callable[[bytes], bytes]
 
 CONNECTION_TIMEOUT_SECONDS = 5.0
 """The timeout of a connection to the agent. The instance starts a small program for each connection."""
+CPU_SAMPLE_TIMEOUT_SECONDS = 10.0
+"""How long to wait for a CPU sample. It takes two seconds, but a starved instance needs longer to begin."""
 LOG_UPLOAD_TIMEOUT_SECONDS = 28.0
 """How long to wait for the result of a log upload. The agent gives up earlier."""
 MAX_RESPONSE_BYTES = 65_536
@@ -31,6 +34,7 @@ MAX_RESPONSE_BYTES = 65_536
 MAX_LEGACY_COMMAND_BYTES = 65_536
 """How much of a command an agent of release 0.6 or older reads."""
 CHALLENGE_REQUEST = "CHALLENGE"
+CPU_SAMPLE_REQUEST = "CPU"
 START_COMMAND = "START"
 STOP_COMMAND = "REST"
 RESUME_COMMAND = "WAKE"
@@ -63,6 +67,15 @@ class AgentClient:
             return {}
         with ThreadPoolExecutor(max_workers=len(targets), thread_name_prefix="instance") as pool:
             return dict(zip(targets, pool.map(_fetch_instance_status, targets), strict=True))
+
+    def sample_cpu(self, identity: Identity) -> CpuSample | None:
+        """Measure how scarce an instance's CPU is. Return None if its agent is too old, or does not respond."""
+        try:
+            return parse_cpu_sample(
+                _send_and_receive(identity.address, f"{CPU_SAMPLE_REQUEST}\n", CPU_SAMPLE_TIMEOUT_SECONDS)
+            )
+        except OSError:
+            return None
 
     def request_challenge(self, identity: Identity) -> str:
         """Ask an agent for a single-use challenge, which the next signed command must contain.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+from etcd_resize.model.load import CpuSample
 from etcd_resize.model.specs import (
     FAILED,
     INSTALLING,
@@ -44,6 +45,12 @@ def parse_status(text: str) -> InstanceStatus:
     return replace(
         evidence, state=UNKNOWN, last_message=reason.removeprefix("unknown: ")[:MAX_QUOTED_RESPONSE_LENGTH]
     )
+
+
+def parse_cpu_sample(text: str) -> CpuSample | None:
+    """Parse the response to a request for a CPU sample. Return None if the agent has not taken one."""
+    wait, pause = _find_integer(text, "cpu-wait-percent"), _find_integer(text, "cpu-pause-milliseconds")
+    return None if wait is None or pause is None else CpuSample(wait, pause)
 
 
 def _is_complete(details: str, protocol: int) -> bool:

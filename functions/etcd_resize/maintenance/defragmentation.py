@@ -29,6 +29,16 @@ def defragment_all(context: MaintenanceContext) -> Attributes:
     return Defragmentation(context, automatic=False).run()
 
 
+def compact_and_defragment(context: MaintenanceContext) -> Attributes:
+    """Discard the history of all keys, and defragment all members. No schedule runs this, only a user's command."""
+    ControlLoop({}, context.stack.services.clock, context.deadline).run(
+        context.read_view,
+        lambda view, _: housekeeping.plan_wait_for_defragmentation(view, context.stack.state.quotas),
+    )
+    revision = context.gateway.compact()
+    return {"Compacted": f"the history before revision {revision}", **defragment_all(context)}
+
+
 def auto_defragment(context: MaintenanceContext) -> Attributes:
     """Defragment the members that would gain enough space, if the cluster is in a safe state for that."""
     return Defragmentation(context, automatic=True).run()

@@ -38,6 +38,8 @@ class MemberMetrics:
     """How often the write-ahead log was flushed to the volume."""
     slow_fsyncs: int | None = None
     """How many of the ``fsyncs`` took longer than ``SLOW_FSYNC_SECONDS``."""
+    retained_revisions: int | None = None
+    """How many revisions were written since the last compaction."""
     received_bytes: Mapping[str, int] = field(default_factory=dict)
     """The bytes received from each peer, by its ID. The keep-alive messages of all peers count under the ID 0."""
     silent_peers: tuple[str, ...] = ()
@@ -54,6 +56,9 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
         return None
     fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_count")
     fast_fsyncs = _find_count(page, f'{_FSYNC_HISTOGRAM}_bucket{{le="{SLOW_FSYNC_SECONDS}"}}')
+    revision = _find_count(page, "etcd_debugging_mvcc_current_revision")
+    # Before the first compaction, this series is -1, which is not a count.
+    compacted = _find_count(page, "etcd_debugging_mvcc_compact_revision") or 0
     # etcd creates the series for a peer when it first connects, so a peer without a series is not connected.
     active_peers = _find_counts_by_peer(page, "etcd_network_active_peers")
     return MemberMetrics(
@@ -66,6 +71,7 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
         leader_changes=_find_count(page, "etcd_server_leader_changes_seen_total"),
         fsyncs=fsyncs,
         slow_fsyncs=None if fsyncs is None or fast_fsyncs is None else fsyncs - fast_fsyncs,
+        retained_revisions=None if revision is None else revision - compacted,
         received_bytes=_find_counts_by_peer(page, "etcd_network_peer_received_bytes_total"),
     )
 

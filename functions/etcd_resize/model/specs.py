@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
+from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.serialization import json_keys
 
@@ -162,6 +163,8 @@ class InstanceStatus:
     open_files: int | None = None
     """How many file descriptors etcd uses. It is unknown if etcd runs in a container."""
     max_open_files: int | None = None
+    cpu: CpuSample | None = None
+    """How scarce the CPU is. The health check asks for this separately, and only after a slow response."""
     stalled_peers: tuple[str, ...] | None = None
     """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
     port_conflict: str | None = None

@@ -119,6 +119,12 @@ def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
     )
 
 
+def plan_wait_for_defragmentation(view: ClusterView, own_hosts: Collection[str]) -> Plan:
+    """Plan to wait until the members can be defragmented. Without that, a compaction would discard history in vain."""
+    blocker = _find_defragmentation_blocker(view, own_hosts)
+    return Plan("compact the history", (blocker,) if blocker else ())
+
+
 def plan_defragmentation(
     view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], draining: Collection[int]
 ) -> Plan:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.key_values import measure_live_data, read_key_page
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
 from etcd_resize.model.specs import MemberSpec
@@ -19,6 +21,8 @@ from tests.support.doc_pages import read_command_blocks
 from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, wait_for_healthy_cluster
 from tests.support.events import STATE_PREFIX
 from tests.support.process_stack import create_services_for_cluster
+
+from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 pytestmark = pytest.mark.integration
 
@@ -50,6 +54,36 @@ def test_full_database_accepts_writes_after_the_documented_commands(
     finally:
         gateway.close()
         machine.kill()
+
+
+@pytest.mark.long
+def test_compaction_frees_every_member_of_a_full_cluster_and_keeps_the_current_values(
+    each_etcd: Path, tmp_path: Path, addresses: list[str], request: pytest.FixtureRequest
+) -> None:
+    cluster = UnmanagedCluster(each_etcd, tmp_path, {f"m{number}": addresses[number] for number in (1, 2, 3)})
+    request.addfinalizer(cluster.stop)
+    cluster.wait_until_healthy()
+    with closing(EtcdClient(cluster.endpoints)) as client:
+        member = client.observe_cluster().voters[0]
+        for number in range(100):
+            client.measure_write_latency(member, f"/kept/{number}", "value")
+        fill_database(client, member)
+        alarm = etcdrpc.AlarmRequest(
+            action=etcdrpc.AlarmRequest.ACTIVATE, memberID=member.id, alarm=etcdrpc.NOSPACE
+        )
+        client._get_member_client(member).maintenancestub.Alarm(alarm, 5)
+        live, keys = measure_live_data(client), read_key_page(client, "AA==", "AA==")
+        assert (live.keys, live.is_complete) == (101, True)
+        assert len(LARGE_VALUE) < live.estimated_bytes < 1.1 * len(LARGE_VALUE)
+        stack = Stack(create_services_for_cluster(cluster), STATE_PREFIX)
+        for _ in range(2):  # The second run has nothing to compact.
+            run_maintenance_action(stack, {"action": "compact"}, 60)
+            assert max(read_database_sizes(client).values()) < QUOTA_BYTES
+        assert read_key_page(client, "AA==", "AA==") == keys
+        assert {
+            metrics.retained_revisions for metrics in client.fetch_metrics(cluster.endpoints).values()
+        } == {0}
+        client.measure_write_latency(member, HEALTH_KEY, "writes work again")
 
 
 def fill_database(gateway: EtcdClient, member: Member) -> None:

@@ -60,6 +60,7 @@ if [ "${#request}" -gt "$MAX_REQUEST_BYTES" ]; then
 fi
 case $request in
     '') exec sh ./commands/status.sh ;;
+    "CPU$NEWLINE") exec sh ./commands/sample_cpu.sh ;;
     "CHALLENGE$NEWLINE") issue_challenge ;;
     *) run_command ;;
 esac

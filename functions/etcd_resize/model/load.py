@@ -1,0 +1,41 @@
+"""Define the measurements that the health check makes only if a cluster shows signs of too much load."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class CpuSample:
+    """How scarce the CPU of an instance was during a sample of up to a few seconds."""
+
+    wait_percent: int
+    """The share of the time in which etcd could not get a CPU."""
+    pause_milliseconds: int
+    """How late a sleeping program woke up on average. Every request to etcd suffers such a pause, too."""
+
+
+@dataclass(frozen=True)
+class LiveData:
+    """The size of the current keys and values, without their history."""
+
+    keys: int
+    measured_keys: int
+    """How many of the keys were read before the measurement reached its limits."""
+    measured_bytes: int
+    revisions: int | None = None
+    """How many revisions were written since the last compaction, or None if that is unknown."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether all keys were read."""
+        return self.measured_keys >= self.keys
+
+    @property
+    def estimated_bytes(self) -> int:
+        """Return the size of all keys, assuming that the unread ones resemble the others."""
+        return (
+            self.measured_bytes
+            if self.is_complete
+            else self.measured_bytes * self.keys // max(self.measured_keys, 1)
+        )

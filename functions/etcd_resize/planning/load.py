@@ -1,0 +1,52 @@
+"""Decide whether measurements show that a cluster suffers from its load. This module does no I/O."""
+
+from __future__ import annotations
+
+from etcd_resize.model.load import CpuSample, LiveData
+
+STARVED_WAIT_PERCENT = 60
+"""A member is starved if it cannot get a CPU for this share of the time."""
+STARVED_DELAY_SECONDS = 0.25
+"""A starved member is too slow if a read or its pauses take this long. Until then, its instance is merely busy."""
+CPU_REMEDY = (
+    "a replacement gets a new instance. If that is starved as well, choose an InstanceType that has more vCPUs and"
+    " needs no CPU credits, or stop other programs on it (docs/operations.md#overloaded-member)"
+)
+RESERVED_FILES = 150
+"""etcd keeps this many file descriptors for its own files, and accepts no client that would need one of them."""
+NEARLY_ALL_FILES_FRACTION = 0.8
+"""A member is running out of file descriptors if it uses this fraction of those that are not reserved."""
+MAX_LIVE_FRACTION = 0.4
+"""History fills a database if the current values explain less than this fraction of its used pages. Even without any
+history, the pages can be half empty."""
+MIN_REVISIONS_PER_KEY = 2
+"""An estimate from some of the keys counts only if etcd also keeps this many revisions for each key."""
+
+
+def is_starved(sample: CpuSample | None) -> bool:
+    """Return whether a sample shows that etcd gets too little CPU time. False does not prove the opposite."""
+    return sample is not None and sample.wait_percent >= STARVED_WAIT_PERCENT
+
+
+def is_delayed_by_starvation(sample: CpuSample | None, read_seconds: float | None) -> bool:
+    """Return whether a member is starved so badly that its clients notice. A read between two pauses can be fast."""
+    pause_seconds = sample.pause_milliseconds / 1000 if sample else 0.0
+    return is_starved(sample) and max(pause_seconds, read_seconds or 0.0) >= STARVED_DELAY_SECONDS
+
+
+def describe_starvation(sample: CpuSample | None) -> str:
+    """Return a clause that says how starved a member is, or an empty string if nothing shows that it is."""
+    if sample is None or not is_starved(sample):
+        return ""
+    return f"it gets too little CPU time (it could not run for {sample.wait_percent}% of the time)"
+
+
+def is_running_out_of_files(used: int, limit: int) -> bool:
+    """Return whether etcd uses so many file descriptors that it will soon accept no more connections."""
+    return used >= NEARLY_ALL_FILES_FRACTION * (limit - RESERVED_FILES)
+
+
+def is_filled_by_history(live: LiveData, bytes_in_use: int) -> bool:
+    """Return whether a compaction would free most of a database that uses ``bytes_in_use``."""
+    is_reliable = live.is_complete or (live.revisions or 0) >= MIN_REVISIONS_PER_KEY * live.keys
+    return is_reliable and live.estimated_bytes < MAX_LIVE_FRACTION * bytes_in_use
