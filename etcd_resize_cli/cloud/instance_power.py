@@ -9,9 +9,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import (
-    get_error_code,
-)
+from etcd_resize.aws import get_error_code
 from etcd_resize_cli.cloud import power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS

@@ -7,9 +7,7 @@ from contextlib import suppress
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import (
-    paginate,
-)
+from etcd_resize.aws import paginate
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 

@@ -11,9 +11,7 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import get_error_code, parse_tags
 from etcd_resize.errors import Problem
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-)
+from etcd_resize_cli.cloud.stacks import Stack
 
 ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
 """The names of the role and of its stack."""

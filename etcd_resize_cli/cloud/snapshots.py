@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.aws import (
-    paginate,
-)
+from etcd_resize.aws import paginate
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 

@@ -7,10 +7,7 @@ even if the snapshot fails.
 from __future__ import annotations
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.report import (
-    UNAVAILABLE,
-    HealthReport,
-)
+from etcd_resize.model.report import UNAVAILABLE, HealthReport
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory

@@ -13,28 +13,13 @@ from etcd_resize.model.report import HealthReport
 from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    get_cluster_stack,
-    require_deletable,
-)
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
 from etcd_resize_cli.deletion import last_snapshot
-from etcd_resize_cli.deployment import (
-    failure_report,
-    hcl,
-    release_template,
-    service_roles,
-)
-from etcd_resize_cli.diagnosis import (
-    members,
-    summary,
-)
+from etcd_resize_cli.deployment import failure_report, hcl, release_template, service_roles
+from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import (
-    member_stacks,
-    snapshot_copies,
-)
+from etcd_resize_cli.repair import member_stacks, snapshot_copies
 
 PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
     *networks.VPC_SPECIFIC_PARAMETERS,

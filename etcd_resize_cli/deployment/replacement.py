@@ -7,15 +7,10 @@ from collections.abc import Iterable
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import (
-    get_error_code,
-)
+from etcd_resize.aws import get_error_code
 from etcd_resize.errors import Missing
 from etcd_resize.etcd.releases import substitute_architecture_in_url
-from etcd_resize.model.records import (
-    AUTOMATIC_REPLACEMENT_PARAMETER,
-    StoredSettings,
-)
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, StoredSettings
 from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.replacement import build_replacement_parameter
 from etcd_resize_cli.cloud.account import Account

@@ -52,6 +52,7 @@ class ExternalCommand:
 
 Action = Subcommand | Restart | Replace | ExternalCommand
 REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment",)), Subcommand(("snapshot",))
+COMPACT = Subcommand(("defragment", "--compact"))
 
 
 def format_actions(actions: Iterable[Action], options: str = "") -> str:

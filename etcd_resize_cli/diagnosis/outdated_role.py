@@ -16,10 +16,7 @@ from etcd_resize_cli.cloud.roles import (
     find_service_role,
     get_declared_role_revision,
 )
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_processed_template,
-)
+from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
 from etcd_resize_cli.compatibility.role_revision import infer_role_revision
 
 

@@ -11,14 +11,14 @@ from etcd_resize_cli.diagnosis.actions import (
     format_actions,
     parse_actions,
 )
-from etcd_resize_cli.diagnosis.checks import database, members, quorum, stack
+from etcd_resize_cli.diagnosis.checks import database, load, members, quorum, stack
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 CHECKED_KINDS = {
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "partition",
-    "downgrade", "capacity",
+    "downgrade", "capacity", "out-of-memory", "open-files",
 }  # fmt: skip
 """The kinds of problems that the checks describe in more detail than the health report does."""
 NOTICE_KINDS = {"automatic", "slow-fsync"}
@@ -71,6 +71,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from members.check_version_mismatch(situation)
     yield from members.check_members_to_replace(situation)
     yield from members.check_slow_members(situation)
+    yield from load.check_memory_kills(situation)
+    yield from load.check_open_files(situation)
     yield from members.check_leftover_members(situation)
     yield from _convert_remaining_problems(situation)
     yield from stack.check_orphaned_instances(situation)

@@ -7,22 +7,13 @@ from typing import Any
 
 from botocore.exceptions import WaiterError
 
-from etcd_resize.aws import (
-    paginate,
-)
+from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.model.records import (
-    is_nested_stack,
-    parse_stack_name,
-)
+from etcd_resize.model.records import is_nested_stack, parse_stack_name
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.instance_power import (
-    is_protection_enabled,
-)
+from etcd_resize_cli.cloud.instance_power import is_protection_enabled
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.members import (
-    list_owned_instance_ids,
-)
+from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
 
 def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_owned: bool = False) -> bool:

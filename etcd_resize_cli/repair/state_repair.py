@@ -12,15 +12,10 @@ from functools import partial
 
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT, get_member_record_key
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    invoke_function,
-)
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function
 from etcd_resize_cli.repair.ca_trust import CaTrust
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.object_versions import (
-    ObjectHistory,
-)
+from etcd_resize_cli.repair.object_versions import ObjectHistory
 from etcd_resize_cli.repair.state_bucket import CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
 from etcd_resize_cli.repair.state_writer import StateWriter
 

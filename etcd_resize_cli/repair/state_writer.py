@@ -15,10 +15,7 @@ from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State, StoredSettings, get_member_record_key
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    ROLLBACK_FAILED_STATUS,
-    Stack,
-)
+from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_rebuild
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection

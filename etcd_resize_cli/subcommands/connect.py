@@ -6,9 +6,7 @@ import argparse
 
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    get_cluster_stack,
-)
+from etcd_resize_cli.cloud.stacks import get_cluster_stack
 
 
 def run(account: Account, name: str, _: argparse.Namespace) -> int:

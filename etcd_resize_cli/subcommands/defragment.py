@@ -15,9 +15,7 @@ from etcd_resize_cli.cloud.stacks import (
     invoke_function_or_require_upgrade,
 )
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import (
-    summary,
-)
+from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.subcommands.options import add_yes_option

@@ -8,12 +8,8 @@ from difflib import get_close_matches
 
 from etcd_resize_cli.cloud import function_logs
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    get_cluster_stack,
-)
-from etcd_resize_cli.diagnosis import (
-    member_logs,
-)
+from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.diagnosis import member_logs
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.formatting import escape_control_characters
 

@@ -8,14 +8,8 @@ from functools import partial
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import (
-    preflight,
-    service_roles,
-)
-from etcd_resize_cli.subcommands.options import (
-    add_parameter_arguments,
-    add_tag_option,
-)
+from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.subcommands.options import add_parameter_arguments, add_tag_option
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

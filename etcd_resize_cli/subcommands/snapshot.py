@@ -6,10 +6,7 @@ import argparse
 
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    get_cluster_stack,
-    invoke_function,
-)
+from etcd_resize_cli.cloud.stacks import get_cluster_stack, invoke_function
 from etcd_resize_cli.subcommands.output import print_function_response
 
 

@@ -9,15 +9,9 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deployment import (
-    parameters,
-    release_template,
-    service_roles,
-)
+from etcd_resize_cli.deployment import parameters, release_template, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import (
-    summary,
-)
+from etcd_resize_cli.diagnosis import summary
 
 
 def upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None:

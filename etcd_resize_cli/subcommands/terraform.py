@@ -7,9 +7,7 @@ import sys
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
-from etcd_resize_cli.subcommands.options import (
-    add_vpc_argument,
-)
+from etcd_resize_cli.subcommands.options import add_vpc_argument
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -7,9 +7,7 @@ import re
 from pathlib import Path
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import (
-    release_template,
-)
+from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.errors import CommandError
 
 PARAMETER_ASSIGNMENT_PATTERN = re.compile(r"[A-Z]\w+=")

@@ -7,13 +7,8 @@ import sys
 
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import (
-    preflight,
-    service_roles,
-)
-from etcd_resize_cli.subcommands.options import (
-    add_vpc_argument,
-)
+from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.subcommands.options import add_vpc_argument
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -6,15 +6,9 @@ import argparse
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
-from etcd_resize_cli.cloud.stacks import (
-    find_stack,
-)
-from etcd_resize_cli.deployment import (
-    failure_report,
-)
-from etcd_resize_cli.diagnosis import (
-    summary,
-)
+from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.deployment import failure_report
+from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
 
 

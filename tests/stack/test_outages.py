@@ -193,13 +193,14 @@ def raise_corruption_alarm(night: OnCallSession) -> None:
     raise_alarm(night, 2)
 
 
-def fill_database(night: OnCallSession) -> None:
+def fill_database(night: OnCallSession, key_count: int = 1000) -> None:
+    """Write large values to up to ``key_count`` keys in turn, until the database is full."""
     with night.world.connect() as gateway:
         for number in range(2 * QUOTA_BYTES // len(LARGE_VALUE)):
             with suppress(EtcdResizeError):
                 if (view := gateway.observe_cluster()).alarms:
                     break
-                gateway.measure_write_latency(view.voters[0], f"/full/{number}", LARGE_VALUE)
+                gateway.measure_write_latency(view.voters[0], f"/full/{number % key_count}", LARGE_VALUE)
         wait_until(lambda: gateway.observe_cluster().alarms, "it is full")
 
 

@@ -19,6 +19,7 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
+from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
 from etcd_resize.model.specs import SIGNED_PROTOCOL, InstanceStatus
@@ -199,6 +200,7 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
     "removed": (remove_third_member, "etcd-resize replace etcd-3"),
     "no quorum": (lose_quorum, "etcd-resize repair"),
     "slow": (slow_down_third_member, "etcd-resize replace etcd-3"),
+    "starved": (lambda world: world.stop_etcd(2, cpu=CpuSample(90, 900)), "etcd-resize restart etcd-2"),
     "corrupt": (raise_corrupt_alarm, "etcd-resize repair"),
     "all corrupt": (raise_cluster_wide_corrupt_alarm, "etcd-resize snapshot --list"),
     "was full": (raise_nospace_alarm, "etcd-resize repair"),

@@ -19,6 +19,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Replace,
     Subcommand,
 )
+from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -56,7 +57,7 @@ def check_corruption(situation: Situation) -> Iterator[Finding]:
 
 
 def check_database_space(situation: Situation) -> Iterator[Finding]:
-    """Report a database that is full or nearly full, and advise a defragmentation or a larger quota."""
+    """Report a database that is full or nearly full, and advise a defragmentation, a compaction or a larger quota."""
     report = situation.report
     is_full = bool(report.select_problems("no-space"))
     used = max((member.quota_used for member in report.members), default=0.0)
@@ -74,12 +75,16 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     if can_defragment_free_enough_space(report) and not is_deadlocked:
         action = REPAIR if is_full else DEFRAGMENT
         yield replace(finding, actions=(action,), obstacle=find_obstacle(DEFRAGMENT, situation))
+    elif not is_deadlocked and (history_finding := load.attribute_to_history(finding, situation)):
+        yield history_finding
     elif quota >= sizing.MAX_QUOTA_BYTES:
         text += ". The quota cannot be larger"
         yield replace(finding, text=text, remedy="first delete keys", actions=(DEFRAGMENT,))
     else:
         yield replace(
-            finding, actions=(Replace(parameters=sizing.suggest_larger_quota(situation.parameters, quota)),)
+            finding,
+            remedy="" if report.live_data else load.UNMEASURED_HISTORY_REMEDY,
+            actions=(Replace(parameters=sizing.suggest_larger_quota(situation.parameters, quota)),),
         )
 
 

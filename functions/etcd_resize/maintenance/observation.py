@@ -13,6 +13,7 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.links import (
     add_agent_reports,
     build_links_from_metrics,
@@ -100,6 +101,25 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
     return replace(
         observed, metrics=metrics, links=build_links_from_metrics(names, responding, metrics.values())
     )
+
+
+def add_live_data(stack: Stack, observed: Observations) -> Observations:
+    """Return a copy of the observations with the size of the current keys, if a database is nearly full.
+
+    The report does not depend on the measurement, so an error is only logged.
+    """
+    view, quota = observed.view, min(observed.state.quotas.values(), default=observed.quota)
+    if not (view and view.has_quorum) or all(
+        member.health.db_size < NEARLY_FULL_FRACTION * quota for member in view.members
+    ):
+        return observed
+    try:
+        live_data = stack.connect(observed.state).measure_live_data()
+    except EtcdResizeError as error:
+        logger.warning("cannot measure the current keys: %s", error)
+        return observed
+    revisions = next((metrics.retained_revisions for metrics in observed.metrics.values()), None)
+    return replace(observed, live_data=replace(live_data, revisions=revisions))
 
 
 def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:

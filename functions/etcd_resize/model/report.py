@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
 from etcd_resize.model.peer_links import PeerLinks
 
@@ -112,6 +113,8 @@ class MemberFigures:
     leader_changes: int | None = None
     slow_fsyncs: int | None = None
     dropouts: int | None = None
+    cpu: CpuSample | None = None
+    """How scarce the CPU is. It is sampled only after a slow response."""
 
 
 @dataclass(frozen=True)
@@ -148,6 +151,8 @@ class HealthReport:
     """Why members are not healthy. Each cause has the name of its member."""
     evidence: Mapping[str, MemberFigures] = field(default_factory=dict)
     """The figures of the stack's members, by name."""
+    live_data: LiveData | None = None
+    """The size of the current keys. It is measured only on demand, and only if a database is nearly full."""
     downgrade_target: str = ""
     alarms: tuple[str, ...] = ()
     ghosts: tuple[str, ...] = ()

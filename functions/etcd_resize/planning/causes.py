@@ -24,6 +24,7 @@ from etcd_resize.planning.evidence import (
     is_disk_full,
 )
 from etcd_resize.planning.links import NETWORK_REMEDY
+from etcd_resize.planning.load import CPU_REMEDY, RESERVED_FILES, describe_starvation
 
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""
@@ -55,6 +56,7 @@ def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> I
         else:
             cause = (
                 _find_cause_on_instance(member)
+                or _find_starvation(member)
                 or _explain_missing_evidence(member.status)
                 or _describe_silent_process(member, members)
             )
@@ -80,7 +82,13 @@ def _explain_responding_member(
         return Problem(
             "slow-fsync", f"its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY
         )
-    return Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
+    return _find_starvation(member) or Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
+
+
+def _find_starvation(member: MemberEvidence) -> Problem | None:
+    """Return the problem of a member that gets too little CPU time, or None if nothing shows that."""
+    text = describe_starvation(member.status.cpu)
+    return Problem("cpu", text, CPU_REMEDY) if text else None
 
 
 def _find_disk_problem(member: MemberEvidence) -> Problem | None:
@@ -141,7 +149,11 @@ def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
             "port", f"another program has taken its port ({_make_printable(status.port_conflict)})", remedy
         )
     if open_files := member.describe_open_files():
-        return Problem("open-files", f"etcd uses {open_files}", OPEN_FILES_REMEDY)
+        return Problem(
+            "open-files",
+            f"etcd uses {open_files}, and keeps {RESERVED_FILES} for its own files",
+            OPEN_FILES_REMEDY,
+        )
     # An earlier kill does not explain an etcd that has since run for long, or has exited with an error of its own.
     if (
         status.memory_kills

@@ -14,6 +14,7 @@ from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.planning.load import RESERVED_FILES, is_running_out_of_files, is_starved
 from etcd_resize.planning.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
 MIB = 1024**2
@@ -23,8 +24,6 @@ FULL_DISK_BYTES = 64 * MIB
 """etcd cannot run with less free space than this, because it allocates its next log file in advance."""
 LOW_INODES = 1000
 """A disk is also filling up if it has room for fewer files than this."""
-NEARLY_ALL_FILES_FRACTION = 0.8
-"""The fraction of its file descriptors at which etcd itself begins to log a warning."""
 SLOW_FSYNCS_FOR_WARNING = 5
 """The number of recent slow fsyncs from which the report warns, even if the member is healthy."""
 DISK_HELP = "docs/operations.md#disk-full"
@@ -69,7 +68,8 @@ class MemberEvidence:
     @property
     def recent_slow_fsyncs(self) -> int | None:
         """Return the number of slow fsyncs within ``SLOW_FSYNC_WINDOW_SECONDS``, or None if it is unknown."""
-        if self.history is None or self.history.slow_fsyncs is None:
+        # etcd times an fsync by the clock, so its figures say nothing about the volume while it waits for a CPU.
+        if self.history is None or self.history.slow_fsyncs is None or is_starved(self.status.cpu):
             return None
         total = sum(count for _, count in self.history.new_slow_fsyncs)
         # Without current metrics, the history can prove that there were slow fsyncs, but not that there were none.
@@ -108,9 +108,7 @@ class MemberEvidence:
         if self.open_files is None:
             return ""
         used, limit = self.open_files
-        return (
-            f"{used:,} of its {limit:,} file descriptors" if used >= NEARLY_ALL_FILES_FRACTION * limit else ""
-        )
+        return f"{used:,} of its {limit:,} file descriptors" if is_running_out_of_files(used, limit) else ""
 
 
 def is_disk_full(status: InstanceStatus) -> bool:
@@ -168,7 +166,9 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
         text = f"{name} runs again, but {describe_memory_kills(kills)}"
         yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
     if open_files := member.describe_open_files():
-        text = f"{name} uses {open_files}, and accepts no connection when they run out"
+        text = (
+            f"{name} uses {open_files}, and accepts no more connections when only {RESERVED_FILES} are left"
+        )
         yield Problem("open-files", text, OPEN_FILES_REMEDY, member=member_id)
     if (slow_fsyncs := member.recent_slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING:
         text = f"the volume of {name} is slow ({describe_slow_fsyncs(slow_fsyncs)})"
@@ -193,5 +193,6 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         started_at=metrics.started_at if metrics else None,
         leader_changes=metrics.leader_changes if metrics else None,
         slow_fsyncs=member.recent_slow_fsyncs,
+        cpu=status.cpu,
         dropouts=len(member.history.dropouts) if member.history else None,
     )

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from etcd_resize.planning.assessment import AssessedMember, Assessment, Role
 from etcd_resize.planning.evidence import SLOW_FSYNCS_FOR_WARNING, SLOW_VOLUME_REMEDY, describe_slow_fsyncs
+from etcd_resize.planning.load import CPU_REMEDY, describe_starvation, is_delayed_by_starvation, is_starved
 from etcd_resize.planning.safety import choose_successor
 
 SLOW_READ_SECONDS = 0.5
@@ -54,8 +55,11 @@ def assess_slowness(assessment: Assessment) -> Slowness:
 
     def has_slow_read(member: AssessedMember) -> bool:
         has_timed_out = member.id in report.list_affected_members("slow")
-        return has_timed_out or (
-            member.is_serving and (member.reported.read_seconds or 0) > SLOW_READ_SECONDS
+        lacks_cpu = is_delayed_by_starvation(member.figures.cpu, member.reported.read_seconds)
+        return (
+            has_timed_out
+            or lacks_cpu
+            or (member.is_serving and (member.reported.read_seconds or 0) > SLOW_READ_SECONDS)
         )
 
     delayed = [member for member in followers if has_slow_read(member) or _has_failed_write(member)]
@@ -89,11 +93,13 @@ def assess_slowness(assessment: Assessment) -> Slowness:
 
 def is_short_of_resources(member: AssessedMember) -> bool:
     """Return whether there is evidence that a member's instance slows it down. False does not prove the opposite."""
-    return (member.figures.slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING
+    return (member.figures.slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING or is_starved(member.figures.cpu)
 
 
 def describe_slowness(member: AssessedMember) -> tuple[str, str]:
     """Return a clause about why a member is slow, and the remedy. The volume is blamed only after slow fsyncs."""
+    if starvation := describe_starvation(member.figures.cpu):
+        return f"because {starvation}", CPU_REMEDY
     if slow_fsyncs := member.figures.slow_fsyncs:
         return f"because its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY
     return "and the cause is unknown", ""

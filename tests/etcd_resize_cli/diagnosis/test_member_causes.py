@@ -228,7 +228,11 @@ def test_only_current_metrics_prove_that_no_fsync_was_slow(
         ({"root_disk_free_bytes": MIB, "root_disk_total_bytes": 8 * GIB}, "free on the root volume", REPLACE),
         ({"root_disk_free_inodes": 5}, "5 inodes free on the root volume", REPLACE),
         ({"disk_read_only": True}, "the disk of etcd-2 is read-only", REPLACE),
-        ({"memory_kills": 1}, "etcd-2 runs again, but the kernel has killed etcd once", ""),
+        (
+            {"memory_kills": 1},
+            "etcd-2 runs again, but the kernel has killed etcd once",
+            "etcd-resize replace --all InstanceType=t4g.medium",
+        ),
     ],
 )
 def test_member_that_will_stop_is_announced_while_it_serves(

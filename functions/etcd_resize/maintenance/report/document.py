@@ -59,6 +59,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         links=observed.links,
         causes=tuple(observed.causes),
         evidence={member.name: collect_figures(member) for member in observed.evidence},
+        live_data=observed.live_data,
         downgrade_target=view.downgrade_target if view else "",
         alarms=view.alarms if view else (),
         ghosts=tuple(leftover.label for leftover in report.unexpected_members),

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from etcd_resize.errors import Problem
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.load import LiveData
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterView,
@@ -53,6 +54,8 @@ class Observations:
     """What this check and the ones before it have found."""
     links: PeerLinks | None = None
     """The connections between the members, or None if they are unknown."""
+    live_data: LiveData | None = None
+    """The size of the current keys, or None if it was not measured."""
     snapshot_at: float | None = None
     """When the newest snapshot was stored; None without a snapshot."""
     snapshot: str = ""

@@ -1,0 +1,81 @@
+"""Check for trouble that the load of the clients causes. ``planning.slowness`` finds the members that lack CPU time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from etcd_resize.errors import ProblemKind
+from etcd_resize.planning.evidence import MIB, OPEN_FILES_REMEDY
+from etcd_resize.planning.load import is_filled_by_history
+from etcd_resize_cli.diagnosis import sizing
+from etcd_resize_cli.diagnosis.actions import COMPACT, Replace, Restart, format_actions
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.situation import Situation
+
+SHORT_RETENTION = "AutoCompactionRetention=5m"
+"""The period of history that Kubernetes keeps, too."""
+UNMEASURED_HISTORY_REMEDY = (
+    "if clients overwrite the same keys often, discard the old values instead of raising the quota"
+    " (docs/operations.md#database-full-nospace)"
+)
+
+
+def attribute_to_history(finding: Finding, situation: Situation) -> Finding | None:
+    """Return the finding about a full database with the advice to compact, or None unless history fills it.
+
+    A larger quota would fill up again, because the history grows with the writes and not with the data.
+    """
+    live, in_use = situation.report.live_data, max(member.db_in_use for member in situation.report.members)
+    if live is None or not is_filled_by_history(live, in_use):
+        return None
+    text = (
+        f"{finding.text}. Most of it {'is' if live.is_complete else 'seems to be'} history of old revisions,"
+        f" because the current keys need about {live.estimated_bytes / MIB:,.1f} of its {in_use / MIB:,.0f} MiB"
+    )
+    if not live.is_complete:
+        text += f" (estimated from {live.measured_keys:,} of {live.keys:,} keys)"
+    remedy = (
+        "a compaction discards the history, but the same writes will fill the database again. Find their prefix with"
+        f" etcd-resize status --by-prefix, and reduce them, or {_suggest_shorter_retention(situation)}"
+    )
+    return replace(finding, text=text, remedy=remedy, actions=(COMPACT,))
+
+
+def _suggest_shorter_retention(situation: Situation) -> str:
+    """Return a clause about how to keep less history. It has a command only if that surely shortens the history."""
+    retention = situation.parameters.get("AutoCompactionRetention", "")
+    if situation.parameters.get("AutoCompactionMode") == "periodic" and (
+        retention == "0" or "h" in retention
+    ):
+        command = format_actions([Replace(parameters=(SHORT_RETENTION,))], situation.options)
+        return f"keep less history after the compaction with {command}"
+    return "replace all members with a shorter AutoCompactionRetention or a larger QuotaBackendBytes"
+
+
+def check_memory_kills(situation: Situation) -> Iterator[Finding]:
+    """Report the members that run again after they ran out of memory, and advise larger instances.
+
+    All members are replaced, because they hold the same data, and the clients of one move on to the next.
+    """
+    remedy = (
+        "give the members an InstanceType with more memory. Also look for clients that read many keys in one request,"
+        " because etcd builds each response in memory"
+    )
+    if finding := _merge_warnings(situation, "out-of-memory", remedy):
+        larger_type = sizing.suggest_larger_instance_type(situation.parameters)
+        yield replace(finding, actions=(Replace(parameters=larger_type),) if larger_type else ())
+
+
+def check_open_files(situation: Situation) -> Iterator[Finding]:
+    """Report the members that still serve the connections they have, but will soon accept no new ones."""
+    if finding := _merge_warnings(situation, "open-files", OPEN_FILES_REMEDY):
+        yield replace(finding, actions=(Restart(finding.members),) if finding.members else ())
+
+
+def _merge_warnings(situation: Situation, kind: ProblemKind, remedy: str) -> Finding | None:
+    """Merge the report's warnings of one kind into a single finding, or return None if there are none."""
+    text = ". ".join(sorted(warning.text for warning in situation.report.select_problems(kind)))
+    member_ids = situation.report.list_affected_members(kind)
+    names = tuple(member.name for member in situation.assessment.members if member.id in member_ids)
+    return Finding(kind, text, remedy, severity=Severity.WARNING, members=names) if text else None

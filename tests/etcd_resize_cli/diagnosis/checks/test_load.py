@@ -1,0 +1,103 @@
+"""Test that ``status`` names trouble from load if there is evidence for it, and only then."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.load import CpuSample, LiveData
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from tests.support.failure_scenarios import MonitoredStack, raise_nospace_alarm
+from tests.support.situations import parse_situation
+
+pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
+
+MIB, QUOTA_BYTES = 1024**2, 2 * 1024**3
+PARAMETERS = {"InstanceType": "t4g.small", "AutoCompactionMode": "periodic", "AutoCompactionRetention": "1h"}
+PAUSED = CpuSample(wait_percent=83, pause_milliseconds=500)
+
+
+@pytest.fixture
+def world() -> MonitoredStack:
+    return MonitoredStack()
+
+
+def run_status(world: MonitoredStack, live_data: LiveData | None = None) -> tuple[str, str]:
+    """Return the findings as text, and the arguments of the next command, which must parse."""
+    check = world.build_health_report()
+    report = serialize_report(replace(check, observed=replace(check.observed, live_data=live_data)))
+    findings = diagnose_problems(parse_situation(report, parameters=PARAMETERS))
+    if command := choose_next_command(findings).removeprefix("etcd-resize "):
+        build_parser().parse_args(shlex.split(command))
+    return "\n".join(map(str, findings)), command
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+@pytest.mark.parametrize(
+    ("live_data", "is_history"),
+    [
+        pytest.param(LiveData(5000, 5000, MIB, revisions=2000), True, id="one large key among many"),
+        pytest.param(LiveData(0, 0, 0), True, id="all keys deleted"),
+        pytest.param(LiveData(10**5, 10**4, MIB, revisions=10**6), True, id="estimate with many revisions"),
+        pytest.param(LiveData(10**5, 10**4, MIB, revisions=10**5), False, id="estimate with few revisions"),
+        pytest.param(
+            LiveData(2000, 128, 128 * MIB, revisions=10**6), False, id="large data and small heartbeats"
+        ),
+        pytest.param(None, False, id="not measured"),
+    ],
+)
+def test_compaction_is_advised_only_if_history_fills_the_database(
+    world: MonitoredStack, live_data: LiveData | None, *, is_history: bool, is_full: bool
+) -> None:
+    size = QUOTA_BYTES if is_full else int(0.9 * QUOTA_BYTES)
+    world.etcd.sizes.update({member.id: (size, size) for member in world.etcd.members})
+    if is_full:
+        raise_nospace_alarm(world)
+    text, command = run_status(world, live_data)
+    assert ("history" in text) == ("replace --all AutoCompactionRetention=5m" in text) == is_history
+    assert command.startswith("defragment --compact" if is_history else "replace --all QuotaBackendBytes=")
+
+
+@pytest.mark.parametrize(("name", "expected"), [("etcd-1", "repair"), ("etcd-2", "replace etcd-2")])
+def test_paused_member_is_slow_even_if_its_read_was_fast(
+    world: MonitoredStack, name: str, expected: str
+) -> None:
+    world.agent_answers[name] = {"cpu": PAUSED}
+    (member,) = (member for member in world.etcd.members if member.name == name)
+    world.etcd.metrics[member.id] = {"slow_fsyncs": 50, "started_at": world.clock.time()}
+    text, command = run_status(world)
+    assert f"{name} responds too slowly, because it gets too little CPU time" in text
+    assert "volume" not in text
+    assert command == expected
+
+
+def test_busy_instance_that_responds_in_time_is_fine(world: MonitoredStack) -> None:
+    world.agent_answers["etcd-1"] = {"cpu": CpuSample(wait_percent=90, pause_milliseconds=40)}
+    assert run_status(world) == ("", "")
+
+
+def test_starvation_explains_a_silent_member(world: MonitoredStack) -> None:
+    world.stop_etcd(2, cpu=PAUSED, etcd_uptime_seconds=900)
+    assert "etcd-2: it gets too little CPU time" in run_status(world)[0]
+
+
+@pytest.mark.parametrize("is_serving", [True, False])
+def test_connections_run_out_before_the_file_descriptors_do(
+    world: MonitoredStack, *, is_serving: bool
+) -> None:
+    if not is_serving:
+        world.stop_etcd(2)
+    world.agent_answers["etcd-2"] = {"open_files": 465, "max_open_files": 600}
+    text, command = run_status(world)
+    assert "leaks connections" in text
+    assert command == "restart etcd-2"
+
+
+def test_memory_kills_on_all_members_have_one_next_command(world: MonitoredStack) -> None:
+    world.agent_answers.update({member.name: {"memory_kills": 2} for member in world.etcd.members})
+    assert run_status(world)[1] == "replace --all InstanceType=t4g.medium"

@@ -1,0 +1,60 @@
+"""Test on booted machines that ``status`` names trouble from load, and that its advice ends the trouble."""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from playground.client.local import Playground
+from playground.host import control_groups
+from tests.stack.test_outages import OnCallSession, fill_database
+
+pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
+
+FROZEN_SECONDS, THAWED_SECONDS = 0.57, 0.03
+
+
+@pytest.fixture(scope="module")
+def night(
+    playground_containers: Playground, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[OnCallSession]:
+    session = OnCallSession(playground_containers, tmp_path_factory.mktemp("load"))
+    yield session
+    session.world.tear_down()
+
+
+def test_history_that_fills_the_quota_is_compacted_and_then_shortened(night: OnCallSession) -> None:
+    fill_database(night, key_count=1)
+    advice = re.search(r"keep less history after the compaction with (.+)", night.run_status())
+    assert advice
+    assert night.follow_advice() == ["etcd-resize defragment --compact"]
+    night.desk.run_commands(["etcdctl put works again", advice[1]])
+    assert night.run_status().startswith("night is fine")
+
+
+def test_starved_leader_is_named_and_replaced(night: OnCallSession) -> None:
+    leader, has_ended = night.world.read_cluster_view().leader, threading.Event()
+    assert leader
+    (group,) = (
+        Path(machine.control_group) for machine in night.world.machines if machine.name == leader.name
+    )
+
+    def starve_leader() -> None:
+        while not has_ended.wait(THAWED_SECONDS):
+            control_groups.set_frozen(group, frozen=True)
+            has_ended.wait(FROZEN_SECONDS)
+            control_groups.set_frozen(group, frozen=False)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(starve_leader)
+        try:
+            assert "too little CPU time" in night.run_status()
+            assert night.follow_advice()[-1] == f"etcd-resize replace {leader.name}"
+        finally:
+            has_ended.set()
+    night.world.wait_for_healthy_voters(3)
