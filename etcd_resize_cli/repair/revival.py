@@ -11,8 +11,7 @@ from etcd_resize.planning.assessment import (
     Quorum,
     assess_cluster,
 )
-from etcd_resize.planning.recovery import is_unable_to_start
-from etcd_resize.planning.recovery_sources import get_last_effective_recovery
+from etcd_resize.planning.recovery_sources import get_last_effective_recovery, is_unable_to_start
 from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
 

@@ -14,6 +14,7 @@ from etcd_resize.planning.assessment import (
     can_form_quorum,
     join_names,
 )
+from etcd_resize.planning.recovery_sources import may_indicate_damaged_data
 from etcd_resize.planning.safety import ACCESS_REMEDY
 from etcd_resize.planning.slowness import describe_slowness
 from etcd_resize_cli.diagnosis.actions import (
@@ -22,8 +23,8 @@ from etcd_resize_cli.diagnosis.actions import (
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
-KINDS_THAT_KEEP_DATA = {"disk", "port"}
-"""The causes that leave the member's data intact, and that an operator can remove on the instance."""
+KINDS_THAT_KEEP_DATA = {"disk", "port", "crash"}
+"""The causes that do not prove damaged data, and that an operator can remove on the instance."""
 
 
 def check_quorum(situation: Situation) -> Iterator[Finding]:
@@ -77,7 +78,8 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
     intact = [
         voter
         for voter in voters
-        if voter.condition != Condition.LOST and not (voter.cause and voter.cause.kind == "crash")
+        if voter.condition != Condition.LOST
+        and not may_indicate_damaged_data(voter.figures.fatal_error or "")
     ]
     blocked = [voter for voter in intact if voter.cause and voter.cause.kind in KINDS_THAT_KEEP_DATA]
     if len(intact) - len(blocked) < compute_quorum_size(len(voters)) <= len(intact):

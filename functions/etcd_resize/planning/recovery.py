@@ -31,8 +31,6 @@ MAX_SNAPSHOT_CANDIDATES = 3
 """The maximum number of snapshots that a repair tries if the newest ones cannot be restored."""
 MIN_AGENT_FREE_BYTES = 1_000_000
 """With less free space on the system's file system, an agent cannot be expected to write its own files."""
-CRASH_LOOP_RESTARTS = 5
-"""After this many restarts by systemd, an etcd that still exits with a fatal error is not expected to recover."""
 
 
 @dataclass(frozen=True)
@@ -91,14 +89,6 @@ def mark_unknown_if_unwritable(status: InstanceStatus) -> InstanceStatus:
     if status.state != READY or status.stopped or not is_unwritable:
         return status
     return replace(status, state=UNKNOWN, last_message="the disk is full or read-only")
-
-
-def is_unable_to_start(status: InstanceStatus) -> bool:
-    """Return whether an agent reports that its etcd has lost its data, or keeps exiting with a fatal error.
-
-    The error alone is not enough, because it may be from before the instance was restarted.
-    """
-    return status.data_lost or (bool(status.fatal_error) and (status.restarts or 0) >= CRASH_LOOP_RESTARTS)
 
 
 def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMembers) -> bool:

@@ -21,6 +21,8 @@ from etcd_resize.planning.recovery import SurvivingMembers
 
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""
+CRASH_LOOP_RESTARTS = 5
+"""After this many restarts by systemd, an etcd that still crashes on its data is not expected to recover."""
 _DAMAGE_PATTERN = re.compile(
     # These errors are about the database.
     r"invalid database|checksum error|file size too small|freepages: |invalid freelist page|invalid page type"
@@ -37,9 +39,11 @@ _MEMORY_FAULT_PATTERN = re.compile(r"unexpected fault address|fatal error: fault
 of the volume looks the same."""
 _STACK_TRACE_PATTERN = re.compile(r"panic:|goroutine \d+|\.go:\d+|bbolt")
 """Matches a panic or a line of its stack trace, which is all that older agents send. Neither shows the cause."""
+_DECODING_ERROR_PATTERN = re.compile(r"\b(proto|wal|snap): |unexpected EOF")
+"""Matches the other errors with which etcd fails to read one of its files."""
 _HOST_PROBLEM_PATTERN = re.compile(
     r"no space left|quota exceeded|read-only file system|input/output error|permission denied|out of memory"
-    r"|cannot allocate memory|address already in use|disk is full",
+    r"|cannot allocate memory|address already in use|disk is full|operation not permitted|too many open files",
     re.IGNORECASE,
 )
 """Matches the errors of the operating system, which can make etcd panic although its data is intact."""
@@ -53,13 +57,23 @@ def indicates_damaged_data(output: str) -> bool:
 
 def may_indicate_damaged_data(output: str) -> bool:
     """Return whether etcd or etcdutl has crashed in a way that damaged data can explain, even if it is no proof."""
-    patterns = _DAMAGE_PATTERN, _MEMORY_FAULT_PATTERN, _STACK_TRACE_PATTERN
+    patterns = _DAMAGE_PATTERN, _MEMORY_FAULT_PATTERN, _STACK_TRACE_PATTERN, _DECODING_ERROR_PATTERN
     return any(pattern.search(output) for pattern in patterns) and not indicates_host_problem(output)
 
 
 def indicates_host_problem(output: str) -> bool:
     """Return whether the last output of etcd or etcdutl shows a problem of the instance, such as a full disk."""
     return bool(_HOST_PROBLEM_PATTERN.search(output))
+
+
+def is_unable_to_start(status: InstanceStatus) -> bool:
+    """Return whether an agent reports that its etcd has lost its data, or keeps crashing on it.
+
+    The error alone is not enough, because it may be from before the instance was restarted. Other errors do not count,
+    because they may end later in the boot.
+    """
+    is_crash_loop = (status.restarts or 0) >= CRASH_LOOP_RESTARTS
+    return status.data_lost or (is_crash_loop and may_indicate_damaged_data(status.fatal_error or ""))
 
 
 def describe_unreadable_database(name: str, status: InstanceStatus) -> RecoverySource:

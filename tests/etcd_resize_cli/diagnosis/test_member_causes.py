@@ -151,6 +151,25 @@ def test_members_that_are_down_for_different_reasons_each_get_their_own(world: M
     assert run_status(world)[1] == REPAIR
 
 
+@pytest.mark.parametrize(
+    ("answer", "command"),
+    [
+        ({"fatal_error": "an error of a future etcd"}, ""),
+        ({"fatal_error": "panic: open db: operation not permitted"}, ""),
+        ({"fatal_error": "open db: permission denied"}, ""),
+        ({"fatal_error": "open db: permission denied", "has_wrong_permissions": True}, REPAIR),
+        ({"fatal_error": "fatal error: fault"}, REPAIR),
+    ],
+)
+def test_unrecognized_error_does_not_count_as_lost_data(
+    world: MonitoredStack, answer: dict[str, Any], command: str
+) -> None:
+    world.stop_etcd(2, 3, **answer)
+    printed, suggested = run_status(world)
+    assert suggested == command
+    assert ("Nothing shows that the data of etcd-2, etcd-3 is damaged" in printed) == (not command)
+
+
 def test_followers_that_cannot_reach_each_other_make_the_leader_indispensable(world: MonitoredStack) -> None:
     world.cut_links((2, 3))
     printed, command = run_status(world)

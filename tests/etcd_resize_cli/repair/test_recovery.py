@@ -477,7 +477,8 @@ def test_unreadable_database_is_given_up_without_the_flag_only_if_etcd_reports_d
     [
         ({"fatal_error": "walpb: crc mismatch", "restarts": 5}, False),
         ({"data_lost": True}, False),
-        ({"fatal_error": "an error from before the boot", "restarts": 0}, True),
+        ({"fatal_error": "walpb: crc mismatch", "restarts": 0}, True),
+        ({"fatal_error": "open db: permission denied", "restarts": 5}, True),
         ({"fatal_error": "", "restarts": 5}, True),
         ({}, True),
     ],

@@ -186,7 +186,7 @@ replace_file() {
 
 # Replace a file, and make all changes of the agent's directory durable. Usage: install_file SOURCE NAME
 #
-# With arguments, sync calls fsync on them, and does not wait for the data of other programs.
+# With arguments, GNU sync calls fsync on them, and does not wait for the data of other programs.
 install_file() {
     replace_file "$1" "$2" && sync .
 }
