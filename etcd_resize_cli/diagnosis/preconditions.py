@@ -90,15 +90,11 @@ def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterat
         yield from _find_failed_zones(situation, [member.name for member in leaving if member.is_wanted])
     if blocking := [member for member in find_members_that_block_joins(situation) if member not in leaving]:
         yield f"no member can join until these are healthy voters, or have been removed: {join_names(blocking)}"
-    if (verdict := judge_removal(assessment, list_unhealthy_voters_at_fault(situation))).is_unsafe:
+    # The update removes unhealthy voters before any member joins.
+    if (verdict := judge_removal(assessment, assessment.unhealthy_voters)).is_unsafe:
         yield verdict.reason
-
-
-def list_unhealthy_voters_at_fault(situation: Situation) -> list[AssessedMember]:
-    """Return the unhealthy voters that a replacement removes before any member joins, except for slow ones."""
-    return [
-        voter for voter in situation.assessment.unhealthy_voters if voter not in situation.slowness.delayed
-    ]
+    if assessment.leader in assessment.unhealthy_voters and report.links and report.links.broken:
+        yield "the next leader may not reach all members"
 
 
 def find_members_that_block_joins(situation: Situation) -> list[AssessedMember]:

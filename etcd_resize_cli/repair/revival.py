@@ -58,6 +58,15 @@ def try_regain_quorum(operations: StackOperations) -> bool:
             _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS)
         assessment = operations.assess_cluster()
     if assessment.quorum == Quorum.PRESENT:
+        operations.wait_until(
+            lambda: all(
+                member.healthy
+                for member in operations.fetch_health_report().members
+                if member.address in restarted
+            ),
+            ELECTION_TIMEOUT_SECONDS,
+            "waiting for the restarted members",
+        )
         return True
     voters = [
         voter.instance

@@ -367,6 +367,41 @@ def test_commands_that_status_suggests_end_the_outage(
 
 
 @pytest.mark.long
+def test_repair_asks_before_it_restarts_members_that_may_be_working(night: OnCallSession) -> None:
+    for number in (2, 3):
+        night.world.kill(number)
+    assert night.run_status().startswith("It is unknown whether night works")
+    assert "- restart night-2 after a confirmation" in night.desk.run_commands(
+        ["etcd-resize repair --dry-run"]
+    )
+    assert "Restarting" not in night.desk.run_commands(["! etcd-resize repair"], answers="no\n")
+    printed = night.desk.run_commands(["etcd-resize repair --yes", "etcd-resize status --wait 60"])
+    assert re.findall(r"Restarting (.+?)\.", printed) == ["night-2", "night-3"]
+
+
+@pytest.mark.long
+def test_shrink_rolls_back_if_only_the_leader_connects_the_remaining_members(night: OnCallSession) -> None:
+    world = night.world
+
+    def restart_followers() -> None:
+        for number in (1, 2):
+            world.restart(number)
+            world.wait_for_healthy_voters(3)
+
+    world.make_leader(3)
+    with world.inject_fault("machines", "night-1 deaf\nnight-2 deaf"):
+        restart_followers()
+    try:
+        with world.write_in_background_and_verify():
+            for command in ("restart night-3", "resize 2"):
+                assert "night-1 and night-2 cannot reach each other" in night.desk.run_commands(
+                    [f"! etcd-resize {command}"]
+                )
+    finally:
+        restart_followers()
+
+
+@pytest.mark.long
 def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCallSession) -> None:
     """This is a regression test: ``status`` used to suggest ``repair`` endlessly.
 

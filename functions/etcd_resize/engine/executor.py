@@ -162,8 +162,9 @@ class ControlLoop:
         The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed.
         """
         now = self.clock.monotonic()
-        self._healthy_since = None
-        self.progress = replace(self.progress, healthy_for=0.0)
+        if wait.restarts_stabilization:
+            self._healthy_since = None
+            self.progress = replace(self.progress, healthy_for=0.0)
         if wait.cause != self._wait_cause:
             self._wait_cause, self._waiting_since = wait.cause, now
         self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)

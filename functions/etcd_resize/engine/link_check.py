@@ -13,9 +13,9 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import Defragment, MoveLeader, Plan, Wait
+from etcd_resize.model.plan import Defragment, MoveLeader, Plan
 from etcd_resize.planning.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
-from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
+from etcd_resize.planning.rules import wait_until_safe
 
 
 def plan_with_links(
@@ -31,8 +31,7 @@ def plan_with_links(
     try:
         examination, statuses = gateway.examine_with_statuses(view.cluster_id, "", "", identities)
     except Retryable as error:
-        wait = Wait("links", error.problem.text, HEALTH_TIMEOUT_SECONDS, remedy=error.problem.remedy)
-        return replace(draft, steps=(wait,))
+        return replace(draft, steps=(wait_until_safe(error.problem.text, error.problem.remedy),))
     links = add_agent_reports(
         build_peer_links(examination),
         map_metrics_to_hosts(examination),

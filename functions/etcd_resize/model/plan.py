@@ -50,6 +50,9 @@ class Wait(Step):
     """What the user should do after a timeout. If it is empty, ``CHECK_STATUS_REMEDY`` is used."""
     command: str = ""
     """The command that the user can run to end the wait."""
+    restarts_stabilization: bool = True
+    """Whether the members must stay healthy for the whole period again. A wait that follows that period must not
+    restart it, or the two would alternate, and the wait would never time out."""
     text = "wait: {reason}"
 
 

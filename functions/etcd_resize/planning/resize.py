@@ -499,6 +499,9 @@ def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Membe
     etcd adds a member only if the connected voters would still be a quorum with one more voter. In a cluster of
     three voters, all three must be connected.
     """
+    assessment = assess_view(view)
+    if blocked := wait_if_unsafe(judge_removal(assessment, assessment.select(dead))):
+        return (blocked,)
     if progress.waited_for != "dead" or progress.waited < DEAD_MEMBER_SECONDS:
         reason = f"{dead.label} is not healthy: if it stays so, it is removed before the others join"
         return (Wait("dead", reason),)

@@ -305,11 +305,12 @@ def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Proble
 
 def wait_if_unsafe(verdict: Verdict) -> Wait | None:
     """Return a wait step if an action would cost the quorum."""
-    return (
-        Wait("weak", verdict.reason, HEALTH_TIMEOUT_SECONDS, remedy=verdict.remedy)
-        if verdict.is_unsafe
-        else None
-    )
+    return wait_until_safe(verdict.reason, verdict.remedy) if verdict.is_unsafe else None
+
+
+def wait_until_safe(reason: str, remedy: str = "") -> Wait:
+    """Return the step that postpones an action which is not known to be safe, and that refuses it in the end."""
+    return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy, restarts_stabilization=False)
 
 
 def plan_leadership_transfer(
@@ -327,13 +328,8 @@ def plan_leadership_transfer(
         )
     reason = f"no member could lead a majority instead of {leader.label}"
     if view.links and view.links.broken:
-        return Wait(
-            "weak",
-            f"{reason}: {view.links.describe_broken_links()}",
-            HEALTH_TIMEOUT_SECONDS,
-            remedy=NETWORK_REMEDY,
-        )
-    return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS)
+        return wait_until_safe(f"{reason}: {view.links.describe_broken_links()}", NETWORK_REMEDY)
+    return wait_until_safe(reason)
 
 
 def judge_restart(view: ClusterView, *members: Member) -> Verdict:

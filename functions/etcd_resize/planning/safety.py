@@ -9,7 +9,7 @@ Only a recovery is exempt. It stops the whole cluster on purpose, after a confir
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, auto
 
 from etcd_resize.errors import REPAIR_COMMAND
@@ -109,6 +109,8 @@ def judge_removal(assessment: Assessment, members: Sequence[AssessedMember]) -> 
     """Judge whether these members may be removed from the cluster one after the other."""
     voters, verdict = assessment.voters, Verdict()
     for member in members:
+        if member.role == Role.LEARNER and assessment.report.has_quorum:
+            continue
         voters = [voter for voter in voters if voter != member]
         change = f"without {member.name} ({member.id})"
         if (verdict := _judge_membership(assessment, voters, change)).is_unsafe:
@@ -171,6 +173,9 @@ def choose_successor(
     the most other followers, and has applied the most entries.
     """
     links, leader = assessment.report.links, assessment.leader
+    if links and leader:  # A member that serves reaches the leader, even if only one of the two can connect.
+        proved = [{leader.id, voter.id} for voter in assessment.voters if voter.is_serving]
+        links = replace(links, broken=tuple(link for link in links.broken if {*link} not in proved))
     memberships = [
         [voter for voter in assessment.voters if voter not in leaving[:count]]
         for count in range(len(leaving) + 1)

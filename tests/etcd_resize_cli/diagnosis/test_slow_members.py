@@ -185,3 +185,8 @@ def test_repair_replaces_the_leader_instead_of_the_followers_that_wait_for_it(
     report: dict[str, Any], names: list[str]
 ) -> None:
     assert [member.name for member in find_members_that_block_joins(parse_situation(report))] == names
+
+
+def test_slow_leader_steps_down_before_the_quota_is_raised() -> None:
+    nearly_full = SLOW_READ | {"quota_used": 0.9, "db_in_use": 2**31}
+    assert get_recommended_command(build_report(*[nearly_full] * 3)) == "etcd-resize repair"

@@ -1,0 +1,73 @@
+"""Test that all views of ``status`` agree, and that it can wait for a healthy cluster."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from etcd_resize_cli.subcommands import status
+from tests.etcd_resize_cli.diagnosis.test_cluster_list import ACCESS_DENIED, REPORT, FakeAccount
+
+
+def test_text_json_and_list_show_the_same_findings(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(REPORT["members"][0], "quota_used", 0.95)
+    monkeypatch.setitem(REPORT["managed"][0], "quota", 2**31)
+    outputs = []
+    for command in ("status --stack etcd", "status --json --stack etcd", "list --json"):
+        assert FakeAccount("etcd").run_command(*command.split()) == 0
+        outputs.append(capsys.readouterr().out)
+    lines, document, (row,) = outputs[0].splitlines(), json.loads(outputs[1]), json.loads(outputs[2])
+    assert lines[0] == document["headline"] == "etcd works, but needs attention: 1 of 1 members are healthy."
+    assert (
+        lines[-1].removeprefix("Next: ")
+        == document["next"]
+        == row["next"]
+        == "etcd-resize --stack etcd defragment"
+    )
+    assert document["diagnosis"] == row["diagnosis"]
+    assert [finding["text"] in lines for finding in document["diagnosis"]] == [True]
+    assert (document["state"], document["quorum"]) == ("healthy", "present")
+
+
+def test_json_needs_no_permission_for_ec2(capsys: pytest.CaptureFixture[str]) -> None:
+    def deny_ec2(operation: str, _: object) -> None:
+        if operation == "describe_instances":
+            raise ACCESS_DENIED
+
+    account = FakeAccount("etcd")
+    account.before_call = deny_ec2
+    assert account.run_command("status", "--json") == 0
+    assert json.loads(capsys.readouterr().out)["members"][0]["zone"] is None
+
+
+@pytest.mark.parametrize(("recovers_at", "seconds", "exit_status"), [(3, "600", 0), (None, "1", 1)])
+def test_wait_ends_when_the_cluster_is_healthy_or_the_time_is_up(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    recovers_at: int | None,
+    seconds: str,
+    exit_status: int,
+) -> None:
+    account, operations = FakeAccount("etcd"), []
+
+    def recover(operation: str, _: object) -> None:
+        operations.append(operation)
+        if operation == "invoke":
+            monkeypatch.setitem(
+                REPORT, "state", "healthy" if operations.count("invoke") == recovers_at else "degraded"
+            )
+
+    account.before_call = recover
+    monkeypatch.setattr(status, "WAIT_INTERVAL_SECONDS", 0.0)
+    assert account.run_command("status", "--json", "--wait", seconds) == exit_status
+    assert json.loads(capsys.readouterr().out)["state"] == ("degraded" if exit_status else "healthy")
+
+
+@pytest.mark.parametrize("seconds", ["-1", "5m", "nan", "86401"])
+def test_wait_needs_a_number_of_seconds(seconds: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        FakeAccount("etcd").run_command("status", "--wait", seconds)
+    assert "is not a whole number from 0 to 86400" in capsys.readouterr().err
