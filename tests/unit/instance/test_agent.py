@@ -349,3 +349,16 @@ def test_failed_stop_is_not_reported_and_can_be_repeated(
     instance.stub_command(tool, "")
     agent.AgentClient().send_command(IDENTITY, agent.build_stop_command())
     wait_until(lambda: fetch_status().stopped, "etcd is stopped")
+
+
+def test_etcd_does_not_start_after_the_files_of_its_log_were_deleted(instance: FakeInstance) -> None:
+    """The first member would otherwise start a cluster of its own, beside the one that it has left."""
+    instance.stub_command("sleep", "true")
+    for name in ("wal/0.wal", "snap/db"):
+        (instance.data / "member" / name).parent.mkdir(parents=True)
+        (instance.data / "member" / name).touch()
+    instance.run("sh", "./data.sh", "check")
+    (instance.data / "member/wal/0.wal").unlink()
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        instance.run("sh", "./data.sh", "check")
+    assert "the files of its write-ahead log are missing" in failure.value.stdout

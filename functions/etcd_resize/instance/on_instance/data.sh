@@ -37,10 +37,20 @@ record_data() {
     [ -e "$JOINED_FILE" ]
 }
 
+# Return whether the log's files were deleted beside a database. etcd would take that for its first start.
+is_write_ahead_log_empty() {
+    local files
+    [ -e "$DATABASE_FILE" ] && files=$(find "$WAL_DIR/" -name '*.wal' 2>/dev/null) && [ -z "$files" ]
+}
+
 check_data() {
     local problem
     check_instance_id || return
-    if [ -e "$WAL_DIR" ]; then
+    if is_write_ahead_log_empty; then
+        echo "cannot read the data in $DATA: the files of its write-ahead log are missing"
+        sleep "$MISSING_DATA_PAUSE_SECONDS"
+        return 1
+    elif [ -e "$WAL_DIR" ]; then
         record_data
     elif [ -e "$JOINED_FILE" ]; then
         if problem=$(find_data_read_error); then
