@@ -36,8 +36,8 @@ def attribute_to_history(finding: Finding, situation: Situation) -> Finding | No
     if not live.is_complete:
         text += f" (estimated from {live.measured_keys:,} of {live.keys:,} keys)"
     remedy = (
-        "a compaction discards the history, but the same writes will fill the database again. Find their prefix with"
-        f" etcd-resize status --by-prefix, and reduce them, or {_suggest_shorter_retention(situation)}"
+        "a compaction discards the history, but the same writes will fill the database again. First find their"
+        f" prefix with etcd-resize status --by-prefix. Then reduce them, or {_suggest_shorter_retention(situation)}"
     )
     return replace(finding, text=text, remedy=remedy, actions=(COMPACT,))
 
