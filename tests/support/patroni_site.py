@@ -1,0 +1,43 @@
+"""Run several Patroni clusters on one etcd that can be recovered."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+import yaml
+
+from tests.support.bare_restore import RestorableEtcd
+from tests.support.patroni import Node, Settings
+
+N = TypeVar("N", bound=Node)
+T = TypeVar("T")
+
+
+@dataclass
+class Site:
+    """An etcd, and the resources for its Patroni nodes."""
+
+    etcd: RestorableEtcd
+    folder: Path
+    addresses: Iterator[str]
+    cleanup: ExitStack
+
+    def create_node(self, kind: type[N], name: str, scope: str, version: str, **dynamic: object) -> N:
+        section = {"hosts": [self.etcd.identity.client_url.removeprefix("http://")], "use_proxies": True}
+        if user := self.etcd.user:
+            section |= {"username": user.name, "password": user.password}
+        settings = Settings(scope, yaml.safe_dump({"etcd3": section}), version, dynamic)
+        node = kind(settings, self.folder / scope / name, next(self.addresses))
+        self.cleanup.callback(node.tear_down)
+        return node
+
+
+def run_for_each(action: Callable[[T], None], clusters: list[T]) -> None:
+    """Run an action for all clusters at the same time."""
+    with ThreadPoolExecutor(len(clusters)) as pool:
+        list(pool.map(action, clusters))
