@@ -275,11 +275,11 @@ class Scenario:
     def build_etcd3_settings(self, cluster: int, members: int) -> dict[str, Any]:
         """Return the ``etcd3`` section of Patroni's configuration for the Patroni cluster with this number.
 
-        The list of hosts is rotated, so that the Patroni clusters spread their connections over the etcd members.
+        The members' names are rotated, so that the Patroni clusters move to different members after a failure.
         """
         configuration: dict[str, Any] = yaml.safe_load(self.etcd3_yaml)["etcd3"]
-        hosts, first = configuration["hosts"], cluster % members
-        return {**configuration, "hosts": [*hosts[first:], *hosts[:first]]}
+        (domain, *hosts), first = configuration["hosts"], cluster % members
+        return {**configuration, "hosts": [domain, *hosts[first:], *hosts[:first]]}
 
     def ensure_minimum_size(self, members: int) -> None:
         """Resize the etcd cluster if it has fewer than ``members`` members."""

@@ -120,15 +120,23 @@ class FolderStore:
 
 
 def format_patroni_settings(
-    endpoints: str, folder: Path = DEFAULT_INSTALL_PATH, user: str = "", password: str = ""
+    endpoints: str, domain: str, folder: Path = DEFAULT_INSTALL_PATH, user: str = "", password: str = ""
 ) -> Iterator[str]:
     """Yield the YAML lines of the ``etcd3`` section of Patroni's configuration.
+
+    With ``use_proxies``, Patroni starts only if its first host answers, but it tries all addresses of that host.
+    The cluster's ``domain`` resolves to all members, so it comes first. It is empty if the stack has no DNS names.
 
     If there is a ``user`` but no ``password``, a comment takes the place of the password.
     """
     urls = [urlsplit(url) for url in endpoints.split(",")]
     yield "etcd3:"
-    yield f"  hosts: [{', '.join(url.netloc for url in urls)}]"
+    hosts = [url.netloc for url in urls]
+    # The endpoints are addresses for as long as a member's certificate lacks the DNS names.
+    if domain and all(f".{domain}:" in host for host in hosts):
+        hosts.insert(0, f"{domain}:{urls[0].port}")
+    yield "  # If Patroni or patronictl cannot start because the first host fails, put a healthy member first."
+    yield f"  hosts: [{', '.join(hosts)}]"
     yield "  use_proxies: true"
     yield f"  protocol: {urls[0].scheme}"
     if user:

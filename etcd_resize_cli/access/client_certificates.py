@@ -198,7 +198,9 @@ def _issue_certificate_and_print_settings(application: Application, arguments: N
         authentication = check_response.get("Authentication", "unknown")  # Release 0.6 does not report it.
         notes += _build_password_required_notes(name, authentication)
         user = name if authentication == "enabled" and name != SHARED_CLIENT_NAME else ""
-        settings = bundles.format_patroni_settings(endpoints, store.install_path, user)
+        settings = bundles.format_patroni_settings(
+            endpoints, application.stack.outputs.get("Domain", ""), store.install_path, user
+        )
     print(*notes, sep="\n", file=sys.stderr)
     print(*settings, sep="\n")
 

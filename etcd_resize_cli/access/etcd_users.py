@@ -67,7 +67,13 @@ def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Name
     print(*notes, sep="\n", file=sys.stderr)
     printed_password = "" if arguments.secret else password
     print(
-        *bundles.format_patroni_settings(stack.get_output("ClientEndpoints"), folder, name, printed_password),
+        *bundles.format_patroni_settings(
+            stack.get_output("ClientEndpoints"),
+            stack.outputs.get("Domain", ""),
+            folder,
+            name,
+            printed_password,
+        ),
         sep="\n",
     )
 

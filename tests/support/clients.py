@@ -184,7 +184,9 @@ class DocumentedClients:
         environment: Mapping[str, str] = MappingProxyType({}),
         command_prefix: Sequence[str] = (),
     ) -> None:
-        python, self._patroni, self._etcd3 = folder / "client.py", folder / "patroni.yml", substitute(BY_NAME)
+        python, self._patroni = folder / "client.py", folder / "patroni.yml"
+        # These clients also use clusters that have no DNS name.
+        self._etcd3 = substitute(BY_NAME.replace("[etcd.internal:2379, ", "["))
         python.write_text(substitute(PYTHON) + PYTHON_WRITER_SOURCE, encoding="utf-8")
         self._patroni.write_text(self._etcd3, encoding="utf-8")
         self.go = ClientProgram(

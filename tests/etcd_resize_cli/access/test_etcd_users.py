@@ -19,7 +19,7 @@ STACK = Stack(
     "id",
     "CREATE_COMPLETE",
     {},
-    {"ClientEndpoints": "https://a.internal:2379,https://b.internal:2379"},
+    {"ClientEndpoints": "https://a.internal:2379,https://b.internal:2379", "Domain": "internal"},
 )
 
 
@@ -69,7 +69,7 @@ def test_user_add_prints_patroni_configuration(
     assert main(["user", "add", "orders", "--prefix", "/service/orders/"]) == 0
     printed = capsys.readouterr()
     assert yaml.safe_load(printed.out)["etcd3"] == {
-        "hosts": ["a.internal:2379", "b.internal:2379"],
+        "hosts": ["internal:2379", "a.internal:2379", "b.internal:2379"],
         "use_proxies": True,
         "protocol": "https",
         "username": "orders",
