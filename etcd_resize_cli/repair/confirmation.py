@@ -28,6 +28,10 @@ ETCD_USERS_NOTICES = {
     ),
 }
 """The notice for each effect that a restore can have on etcd's users."""
+ADD_USERS_ADVICE = (
+    "When etcd is back, add them again with etcd-resize user add, and give their clients the new passwords before"
+    " you restart them. Patroni exits if its login fails."
+)
 LEASES_KEPT_WARNING = "so all leases stay, and clients can find stale locks"
 OLD_RELEASE_WARNING = (
     f"This stack runs an earlier release. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
@@ -67,6 +71,12 @@ def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -
     """
     if users in ETCD_USERS_NOTICES:
         yield ETCD_USERS_NOTICES[users]
+    vanishing_users = preview.vanishing_users if preview else None
+    if vanishing_users:
+        names = ", ".join(vanishing_users)
+        yield f"These users are not in the snapshot, and will be deleted: {names}. {ADD_USERS_ADVICE}"
+    elif users and vanishing_users is None:
+        yield f"The users could not be compared. Any that the snapshot lacks will be deleted. {ADD_USERS_ADVICE}"
     yield from (
         describe_leases(preview.lease_summary, leases)
         if preview and preview.lease_summary

@@ -11,13 +11,13 @@ SKIPPED_CATEGORY_TEXTS: Mapping[KeyCategory, str] = {
     "leased": "skipped: a key with a lease is a lock or a registration, which its owner writes again",
     "patroni": "skipped: Patroni's keys, because an old sync or failover key can promote the wrong PostgreSQL",
     "reserved": "skipped: the stack's own keys",
-    "changed": "skipped: written by a client since this command started",
+    "changed": "skipped: written by a client since the comparison began",
     "too-large": TOO_LARGE_TEXT,
 }
 NOT_ATOMIC_NOTICE = (
     "etcd keeps running, and no key is deleted. The restore is not atomic: clients can see some keys before the"
-    " others. A key that a client writes meanwhile keeps the client's value. A key that a client has deleted since"
-    " this command started can count as missing, and is then written again."
+    " others. A key that a client has written since the comparison began keeps the client's value. A key that a"
+    " client has deleted since then can count as missing, and is then written again."
 )
 
 
@@ -44,6 +44,10 @@ def describe_plan(plan: PrefixRestorePlan, *, overwrite: bool) -> Iterator[str]:
     if plan.write_count:
         yield NOT_ATOMIC_NOTICE
     if overwrite and plan.get_tally("different").count:
+        yield (
+            f"Values up to revision {plan.revision} are overwritten, including those that clients wrote while this"
+            " command was starting."
+        )
         yield "A snapshot of the cluster is taken before any key is overwritten."
 
 

@@ -21,7 +21,7 @@ REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace
 ProblemKind = Literal[
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
-    "missing", "invalid", "refused", "client", "revocation",
+    "missing", "invalid", "refused", "client", "revocation", "patroni-paused",
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
     "permissions",
     "flapping", "downgrade", "starting", "stopped", "unknown",

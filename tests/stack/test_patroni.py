@@ -28,6 +28,7 @@ from tests.support.patroni import (
     Settings,
 )
 from tests.support.patroni_pair import PatroniPair
+from tests.support.patroni_site import run_for_each
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 
@@ -129,11 +130,32 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
         primary.assert_still_writing()
 
 
+@pytest.mark.long
+def test_patroni_and_patronictl_start_with_the_printed_settings_while_any_member_is_down(
+    stack: PatroniStack,
+) -> None:
+    stack.create(3)
+    printed = stack.desk.run_commands(["etcd-resize client add orders"])
+    assert re.findall(r"hosts: .*", printed) == re.findall(r"hosts: .*", BY_NAME)
+    primaries = [
+        stack.create_node(Primary, "a", version.replace(".", "-"), version)
+        for version in tools.TESTED_PATRONI_VERSIONS
+    ]
+    for number in (1, 2, 3):
+        stack.world.kill(number)
+        run_for_each(Primary.restart, primaries)
+        for primary in primaries:
+            primary.wait_for_listing("Leader")
+        stack.world.restart(number)
+        stack.world.wait_for_healthy_voters(3)
+
+
 @pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
 def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, version: str) -> None:
     """The Patroni cluster is newer than the snapshot, so the restore can find it only in the live data."""
     stack.create(3)
     snapshot = stack.take_snapshot()
+    stack.desk.run_commands(["etcd-resize user add billing --prefix /billing/"])
     pair = PatroniPair(stack.create_node, "orders", version)
     pair.initialize_old_primary()
     pair.old.add_replica(pair.new)
@@ -143,8 +165,13 @@ def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, versio
     printed = stack.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
     question, _, result = printed.partition("Type the name of the stack")
     assert "/service/orders/ will be paused" in " ".join(question.split())
+    assert re.search(r"will be deleted: [^.]*billing", " ".join(question.split()))
     assert "patronictl resume orders" in " ".join(result.split())
+    status = " ".join(stack.desk.run_commands(["etcd-resize status"]).split())  # It must exit with 0.
+    assert "/service/orders/ are still paused" in status
+    assert "is fine" not in status
     pair.operator.resume_paused_cluster()
+    assert "still paused" not in " ".join(stack.desk.run_commands(["etcd-resize status"]).split())
     pair.assert_no_rows_lost()
 
 

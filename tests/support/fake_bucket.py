@@ -292,7 +292,7 @@ class FakeBucket:
 
     def find_patroni_clusters(self, uris: list[str]) -> tuple[PatroniCluster, ...]:
         survey = self.surveys.get(uris[0], LeaseSummary())
-        return tuple(PatroniCluster(prefix, "7001", "{}") for prefix in survey.patroni_prefixes)
+        return tuple(PatroniCluster(prefix, "7000000001", "{}") for prefix in survey.patroni_prefixes)
 
     def get_upload_url_prefix(self, cluster: str) -> str:
         return f"https://bucket/{cluster}/restore/"

@@ -253,7 +253,7 @@ class FakeGateway:
         return {
             b64encode(f"{prefix}{name}".encode()).decode(): b64encode(value).decode()
             for prefix in self.cluster.patroni_prefixes
-            for name, value in zip(names, (b"7001", b"{}"), strict=True)
+            for name, value in zip(names, (b"7000000001", b"{}"), strict=True)
         }
 
     def asks_for_users(self) -> bool:

@@ -1,7 +1,7 @@
 """Read, measure and write the keys of clients. This runs in the proxy function.
 
-The requests are small and sequential, so that the cluster's other clients are not delayed. Arguments and results are
-JSON values, with keys in base64. No value is logged or appears in an error.
+The requests are small and sequential, so that the cluster's other clients are not delayed. The functions take and
+return JSON values, with keys in base64. No value is logged or appears in an error.
 """
 
 from __future__ import annotations
@@ -44,6 +44,34 @@ ENTRY_OVERHEAD_BYTES = 33
 DOWNLOAD_TIMEOUT_SECONDS = 10.0
 _SIZE_LIMIT_MESSAGES = ("request is too large", "message larger than max", "too many operations in txn")
 """The errors of etcd and gRPC for a message that exceeds a limit. Such a request has changed nothing."""
+
+
+class EtcdKeyStore:
+    """Reads and deletes single keys. Reads are served locally by one voter, so they do not wait for a slow disk."""
+
+    def __init__(self, etcd: EtcdClient) -> None:
+        self._etcd = etcd
+
+    def list_keys(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the keys from ``start`` up to, but not including, ``end``."""
+        return [pair.key for pair in self._read_pairs(key=start, range_end=end, keys_only=True)]
+
+    def read_value(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None if it does not exist."""
+        return next((pair.value for pair in self._read_pairs(key=key)), None)
+
+    def delete_key(self, key: bytes) -> None:
+        """Delete a key if it exists."""
+        request = etcdrpc.DeleteRangeRequest(key=key)
+        self._etcd.call_kv_service(
+            "delete a key", lambda stub: stub.DeleteRange(request, CHANGE_TIMEOUT_SECONDS)
+        )
+
+    def _read_pairs(self, **fields: object) -> Any:
+        request = etcdrpc.RangeRequest(serializable=True, **fields)
+        return self._etcd.call_kv_service(
+            "read keys", lambda stub: stub.Range(request, CHANGE_TIMEOUT_SECONDS)
+        ).kvs
 
 
 def read_key_page(etcd: EtcdClient, start: str, end: str) -> dict[str, Any]:

@@ -265,6 +265,13 @@ class Gateway:
         values = self._call_operation_and_retry_with_new_password("read_sibling_keys", names=[*names])
         return {b64decode(key): b64decode(value) for key, value in values.items()}
 
+    def find_patroni_prefixes(self, keys: Iterable[bytes]) -> set[bytes]:
+        """Return the prefixes of the Patroni clusters whose marker keys are among these keys."""
+        prefixes = self._call_operation_and_retry_with_new_password(
+            "find_patroni_prefixes", keys=[*map(encode_key, keys)]
+        )
+        return {*map(decode_key, prefixes)}
+
     def read_key_page(self, start: bytes, end: bytes) -> KeyPage:
         """Read the first keys of a range, without their values. The range includes its start and excludes its end."""
         page = self._call_operation_and_retry_with_new_password(

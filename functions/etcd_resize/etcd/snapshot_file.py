@@ -182,6 +182,11 @@ def read_lease_ttls(read: ReadAt) -> dict[int, int]:
     }
 
 
+def read_user_names(read: ReadAt) -> list[bytes]:
+    """Return the names of all users, whether or not authentication is enabled."""
+    return [entry.key for entry in Database(read).iter_entries(b"authUsers")]
+
+
 def read_password_users(read: ReadAt) -> list[bytes] | None:
     """Return the names of the users that have a password, or None if authentication is disabled."""
     database = Database(read)

@@ -26,6 +26,7 @@ from etcd_resize.etcd import key_values, port_probes
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
+from etcd_resize.maintenance import patroni_keys
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
@@ -107,7 +108,13 @@ def read_cluster_status_and_test_voters(
             _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
         )
         permission_problem = _find_etcd_permission_problem(etcd) if view.has_quorum else ""
-        return ClusterExamination(view, voter_tests, permission_problem, tuple(metrics.result().values()))
+        store = key_values.EtcdKeyStore(etcd)
+        paused = (
+            patroni_keys.find_paused_clusters(store, delete_resumed=bool(key)) if view.has_quorum else None
+        )
+        return ClusterExamination(
+            view, voter_tests, permission_problem, tuple(metrics.result().values()), paused_patroni=paused
+        )
 
 
 def fetch_metrics_and_watch_suspect_links(
@@ -516,6 +523,9 @@ _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
 _KEY_OPERATIONS: Mapping[str, Callable[..., Any]] = {
     "read_key_page": key_values.read_key_page,
     "measure_live_data": key_values.measure_live_data,
+    "find_patroni_prefixes": lambda etcd, keys: patroni_keys.find_live_prefixes(
+        key_values.EtcdKeyStore(etcd), keys
+    ),
     "write_batch": key_values.write_batch,
 }
 """The operations on the keys of clients."""

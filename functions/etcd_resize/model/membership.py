@@ -332,6 +332,8 @@ class ClusterExamination:
     """The reason why the functions are not permitted to take snapshots or change members, or empty if they are."""
     metrics: tuple[MemberMetrics, ...] = ()
     """The metrics of the members from which they could be read."""
+    paused_patroni: tuple[str, ...] | None = None
+    """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
 
     @property
     def v2_member_names(self) -> list[str]:

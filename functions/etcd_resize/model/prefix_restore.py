@@ -22,7 +22,7 @@ the shared client key. It is outside the folder of a run, because whoever may wr
 KeyCategory: TypeAlias = Literal[
     "missing", "different", "equal", "cluster-only", "leased", "patroni", "reserved", "too-large", "changed"
 ]
-"""The results of comparing a key. ``changed`` is a key that a client has written since the command started."""
+"""The results of comparing a key. ``changed`` is a key that a client has written since the comparison began."""
 
 
 def format_proof_key(cluster: str) -> str:
@@ -59,7 +59,7 @@ class PrefixRestorePlan:
 
     cluster_id: int
     revision: int
-    """The revision of the cluster when the command started. A key with a later revision is never overwritten."""
+    """The revision of the cluster when the comparison began. A key with a later revision is never overwritten."""
     next_key: str | None
     """The first key that has not been compared yet, in base64. It is None once the plan is complete."""
     tallies: Mapping[str, KeyTally] = field(default_factory=dict)

@@ -57,6 +57,8 @@ class LeaseSummary:
     """Whether authentication is enabled in the data, or None if the functions of release 0.6 sent the summary."""
     password_users: tuple[str, ...] = ()
     """The users that can log in with a password, if authentication is enabled."""
+    users: tuple[str, ...] | None = None
+    """All users in the data, or None if there are too many to list, or if an earlier release sent the summary."""
 
     @property
     def changes_data(self) -> bool:
@@ -106,3 +108,5 @@ class RecoveryPreview:
     silent_serving_members: tuple[str, ...] = ()
     """For a restore, the healthy members that the quorum needs, but whose agents do not respond. The instances of
     release 0.2 have no agent at all. The command must take the last snapshot before it stops these instances."""
+    vanishing_users: tuple[str, ...] | None = None
+    """For a restore, the cluster's users that the snapshot lacks, or None if they could not be compared."""

@@ -163,6 +163,8 @@ class HealthReport:
     snapshot_checked: Mapping[str, Any] | None = None
     certificate_days: float | None = None
     rejected_clients: tuple[str, ...] | None = None
+    paused_patroni: tuple[str, ...] | None = None
+    """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
     healing: str = "off"
     refreshing: str = "off"
     recovering: bool = False

@@ -9,15 +9,19 @@ Patroni cluster in the data before etcd serves it. See https://patroni.readthedo
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from etcd_resize.errors import Problem
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.recovery_preview import LeaseSummary
 
 MARKER_KEY_NAMES = "initialize", "config"
 """Every Patroni cluster has both of these keys under its prefix, without a lease."""
+PAUSE_RECORD_PREFIX = b"/etcd-resize/paused/"
+"""A recovery records each pause in an empty key, whose name is this prefix followed by the cluster's key ``config``."""
+MAX_NAMES_IN_WARNING = 20
 DEFAULT_DEMOTION_SECONDS = 45.0
 """How long a primary with Patroni's default timeouts needs to notice that etcd is down, and to restart read-only."""
 MAX_DEMOTION_SECONDS = 120.0
@@ -53,14 +57,14 @@ def is_patroni_marker_key(key: bytes) -> bool:
 def find_patroni_clusters(values: Mapping[bytes, bytes]) -> tuple[PatroniCluster, ...]:
     """Return the Patroni clusters that these keys and values describe, sorted by prefix.
 
-    Any prefix with both marker keys counts. Use ``can_pause`` to check that the values are Patroni's, too.
+    Other applications use the names of the marker keys, too, so the values decide.
     """
     clusters = []
     for key in sorted(values):
         prefix, slash, name = key.rpartition(b"/")
         if slash and name == b"initialize" and (config := values.get(prefix + b"/config")) is not None:
             clusters.append(PatroniCluster(_decode(prefix + slash), _decode(values[key]), _decode(config)))
-    return tuple(clusters)
+    return tuple(filter(_is_patroni, clusters))
 
 
 def merge_clusters(
@@ -79,23 +83,38 @@ def merge_clusters(
 
 
 def can_pause(cluster: PatroniCluster) -> bool:
-    """Return whether the keys hold what Patroni writes, so that changing them cannot harm another application."""
-    return cluster.system_id.isdecimal() and _parse_config(cluster) is not None
+    """Return whether the cluster has finished its bootstrap, and has a configuration that can be edited."""
+    return cluster.system_id.isdecimal() and _parse_config(cluster.config) is not None
 
 
-def is_evidently_patroni(cluster: PatroniCluster) -> bool:
+def _is_patroni(cluster: PatroniCluster) -> bool:
     """Return whether the keys are Patroni's, even if it is still bootstrapping or its configuration is damaged.
 
     During the bootstrap, ``initialize`` is empty.
     """
     if cluster.system_id.isdecimal():
-        return len(cluster.system_id) >= _MIN_SYSTEM_ID_DIGITS or can_pause(cluster)
-    return not cluster.system_id and _parse_config(cluster) is not None
+        return len(cluster.system_id) >= _MIN_SYSTEM_ID_DIGITS
+    return not cluster.system_id and _parse_config(cluster.config) is not None
 
 
-def is_paused(cluster: PatroniCluster) -> bool:
-    """Return whether the cluster's configuration has it paused."""
-    return bool((_parse_config(cluster) or {}).get("pause"))
+def has_pause_flag(config: str | bytes) -> bool:
+    """Return whether this value of the key ``config`` pauses its cluster."""
+    return bool((_parse_config(config) or {}).get("pause"))
+
+
+def find_pause_warnings(prefixes: Sequence[str] | None) -> Iterator[Problem]:
+    """Yield a warning if any Patroni clusters are known to be still paused by a recovery."""
+    if not prefixes:
+        return
+    names = ", ".join(prefixes[:MAX_NAMES_IN_WARNING])
+    if unnamed := prefixes[MAX_NAMES_IN_WARNING:]:
+        names += f" and {len(unnamed):,} more"
+    yield Problem(
+        "patroni-paused",
+        f"the Patroni clusters {names} are still paused after a restore or repair, so they have no failover, and may"
+        " be read-only",
+        "follow docs/patroni.md#resume-a-paused-cluster, because resuming without those steps can lose rows",
+    )
 
 
 def select_patroni_leases(
@@ -125,14 +144,16 @@ def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniClu
             names += _TIMELINE_KEY_NAMES
             puts[convert_to_bytes(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
         deletions.update(convert_to_bytes(cluster.prefix + name) for name in names)
-        config = {**(_parse_config(cluster) or {}), "pause": True}
-        puts[convert_to_bytes(f"{cluster.prefix}config")] = json.dumps(config, separators=(",", ":")).encode()
+        config = {**(_parse_config(cluster.config) or {}), "pause": True}
+        config_key = convert_to_bytes(f"{cluster.prefix}config")
+        puts[config_key] = json.dumps(config, separators=(",", ":")).encode()
+        puts[PAUSE_RECORD_PREFIX + config_key] = b""
     return PausePlan(frozenset(deletions), puts)
 
 
 def estimate_demotion_seconds(cluster: PatroniCluster) -> float:
     """Estimate how long the cluster's primary needs to restart read-only after etcd has stopped."""
-    config, seconds = _parse_config(cluster) or {}, DEFAULT_DEMOTION_SECONDS
+    config, seconds = _parse_config(cluster.config) or {}, DEFAULT_DEMOTION_SECONDS
     for name, default in _DEFAULT_TIMEOUTS.items():
         if str(config.get(name)).isdecimal():  # Patroni accepts a number in a string, too.
             seconds += max(0, float(config[name]) - default)
@@ -161,10 +182,10 @@ def _decode(content: bytes) -> str:
     return content.decode(errors="surrogateescape")
 
 
-def _parse_config(cluster: PatroniCluster) -> dict[str, Any] | None:
+def _parse_config(value: str | bytes) -> dict[str, Any] | None:
     """Deserialize the dynamic configuration, or return None if it is not a JSON object."""
     try:
-        config = json.loads(cluster.config)
+        config = json.loads(value)
     except (ValueError, RecursionError):
         return None
     return config if isinstance(config, dict) else None

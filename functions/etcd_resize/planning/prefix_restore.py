@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
@@ -75,12 +75,20 @@ def list_parent_prefixes(key: bytes) -> list[bytes]:
     return prefixes
 
 
-def find_patroni_prefixes(keys: Iterable[bytes]) -> set[bytes]:
-    """Return the prefixes of the Patroni clusters among these keys. Patroni never uses the bare prefix ``/``."""
-    markers = dict.fromkeys(filter(patroni.is_patroni_marker_key, keys), b"")
-    return {
-        patroni.convert_to_bytes(cluster.prefix) for cluster in patroni.find_patroni_clusters(markers)
-    } - {b"/"}
+def find_patroni_prefixes(keys: Collection[bytes], read_value: Callable[[bytes], bytes | None]) -> set[bytes]:
+    """Return the prefixes of the Patroni clusters among these keys. Patroni never uses the bare prefix ``/``.
+
+    ``read_value`` returns None for a key that does not exist. It is called only for pairs of marker keys.
+    """
+    candidates = {key.rpartition(b"/")[0] + b"/" for key in filter(patroni.is_patroni_marker_key, keys)}
+    prefixes = set[bytes]()
+    for prefix in candidates - {b"/"}:
+        markers = [prefix + name.encode() for name in patroni.MARKER_KEY_NAMES]
+        if all(key in keys for key in markers):
+            values = {key: value for key in markers if (value := read_value(key)) is not None}
+            if patroni.find_patroni_clusters(values):
+                prefixes.add(prefix)
+    return prefixes
 
 
 def list_boundary_patroni_markers(keys: Sequence[bytes]) -> list[bytes]:
@@ -98,7 +106,7 @@ class RestoreRules:
 
     overwrite: bool
     start_revision: int
-    """The revision of the cluster when the command started."""
+    """The revision of the cluster when the comparison began."""
     max_request_bytes: int
     patroni_prefixes: Collection[bytes]
     """The prefixes of the Patroni clusters in the snapshot and in the cluster."""

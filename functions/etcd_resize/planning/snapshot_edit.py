@@ -65,9 +65,11 @@ def read_and_plan_snapshot_edit(
     changes = snapshot_file.iter_key_changes(read) if needs_keys else ()
     edit = plan_snapshot_edit(lease_ttls, changes, policy, handling)
     users = snapshot_file.read_password_users(read)
+    all_users = snapshot_file.read_user_names(read)
     summary = replace(
         edit.summary,
         is_patroni_list_complete=edit.summary.is_patroni_list_complete and is_searched,
+        users=tuple(map(format_printable, all_users)) if len(all_users) <= MAX_REPORTED_PREFIXES else None,
         auth_enabled=users is not None,
         password_users=tuple(map(format_printable, (users or ())[:MAX_REPORTED_PREFIXES])),
     )
@@ -95,8 +97,7 @@ def plan_snapshot_edit(
     clusters = patroni.merge_clusters(restored_clusters, handling.live_clusters or ())
     revoked, paused = select_leases_to_revoke(lease_ttls, policy), list[PatroniCluster]()
     if policy != LEASES_KEEP:
-        evident = filter(patroni.is_evidently_patroni, (*restored_clusters, *(handling.live_clusters or ())))
-        revoked |= patroni.select_patroni_leases(evident, index.lease_by_key)
+        revoked |= patroni.select_patroni_leases(clusters, index.lease_by_key)
         paused = [cluster for cluster in clusters if handling.pause and patroni.can_pause(cluster)]
     pause = patroni.plan_pause(paused, restored_clusters)
     deletions = {key for key, lease in index.lease_by_key.items() if lease in revoked}
@@ -108,7 +109,9 @@ def plan_snapshot_edit(
         patroni_prefixes=_format_prefixes(clusters),
         last_report_time=index.last_report_time,
         paused_prefixes=_format_prefixes(paused),
-        previously_paused_prefixes=_format_prefixes(filter(patroni.is_paused, paused)),
+        previously_paused_prefixes=_format_prefixes(
+            cluster for cluster in paused if patroni.has_pause_flag(cluster.config)
+        ),
         is_patroni_list_complete=handling.live_clusters is not None,
         demotion_seconds=max(map(patroni.estimate_demotion_seconds, {*clusters} - {*paused}), default=0.0),
     )

@@ -55,8 +55,8 @@ from etcd_resize.model.records import State
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import ETCD_OPTIONS
 from etcd_resize.planning import prefix_restore as decisions
+from etcd_resize.planning.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
-from etcd_resize.planning.users import encode_key_ranges
 from etcd_resize.recovery.snapshot_index import SnapshotIndex, download_and_index_snapshot
 
 COMPARE_KEYS, COMPARE_BYTES = 4000, 32 * 1024**2
@@ -208,11 +208,8 @@ class PrefixRestore:
 
     def _find_live_patroni_prefixes(self, keys: Sequence[bytes], page: KeyPage) -> set[bytes]:
         """Find the running Patroni clusters around these keys. The snapshot may lack their marker keys."""
-        ranges = encode_key_ranges(
-            (key, key + b"\0") for key in decisions.list_boundary_patroni_markers(keys)
-        )
-        existing = self._call_with_retries(lambda: self._gateway.first_keys(ranges))
-        return decisions.find_patroni_prefixes([*page.keys, *map(decode_key, existing)])
+        markers = [*filter(is_patroni_marker_key, page.keys), *decisions.list_boundary_patroni_markers(keys)]
+        return self._call_with_retries(lambda: self._gateway.find_patroni_prefixes(markers))
 
     def _get_max_request_bytes(self) -> int:
         """Return the largest limit for a request that a member may have. etcd enforces the actual one."""

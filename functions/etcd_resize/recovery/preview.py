@@ -9,12 +9,13 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.leases import format_printable
 from etcd_resize.planning.recovery import find_running_members, has_quorum_without_unreachable
 from etcd_resize.planning.recovery_phases import (
     Observation,
@@ -26,6 +27,7 @@ from etcd_resize.planning.recovery_sources import (
     find_intact_majority_error,
     find_members_with_data,
 )
+from etcd_resize.planning.users import get_reserved_user_names
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.sources import RepairSources
@@ -76,6 +78,7 @@ class RecoveryPreviewer:
             self._preparation.lease_summary,
             bool(view and has_quorum_without_unreachable(view, survivors)),
             survivors.legacy_member_names,
+            vanishing_users=self._find_vanishing_users(state) if observation.has_quorum else None,
         )
         if observation.has_quorum and not preview.has_quorum:
             running = find_running_members(view, survivors)
@@ -84,6 +87,22 @@ class RecoveryPreviewer:
             )
             preview = replace(preview, silent_serving_members=tuple(silent))
         return to_dict({"Revision": str(snapshot.revision), "Users": users, "Outlook": preview})
+
+    def _find_vanishing_users(self, state: State) -> tuple[str, ...] | None:
+        """Return the cluster's users that the snapshot lacks, or None if either list cannot be read."""
+        summary = self._preparation.lease_summary
+        if summary is None or summary.users is None:
+            return None
+        try:
+            (listing,) = self._stack.connect_to_endpoints(state.endpoints).auth(
+                ("UserList", {}), changes=False
+            )
+        except (Refused, Retryable):
+            return None
+        live_users = {format_printable(name.encode()) for name in listing.get("users", ())}
+        # The stack creates its own users again when authentication is enabled.
+        own_users = get_reserved_user_names(self._stack.cluster, self._stack.settings.user)
+        return tuple(sorted(live_users - {*summary.users, *own_users}))
 
     def _preview_repair(self, state: State, observation: Observation) -> RecoveryPreview:
         """Compare the data of the members and the snapshots, and report where a repair would start from.

@@ -48,7 +48,9 @@ class SnapshotIndex:
                     "restore longer prefixes one after another",
                 )
         self.keys = sorted(key for key in self._locations if key.startswith(prefix))
-        self.patroni_prefixes = find_patroni_prefixes(self._locations)
+        self.patroni_prefixes = find_patroni_prefixes(
+            self._locations, lambda key: self.read_value_and_lease(key)[0]
+        )
 
     def select_keys(self, start: bytes, max_count: int, max_bytes: int) -> tuple[list[bytes], bytes]:
         """Return the keys from ``start`` on until a limit is reached, and the key after them or empty bytes."""

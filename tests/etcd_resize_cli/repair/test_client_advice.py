@@ -10,6 +10,7 @@ import pytest
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.serialization import from_dict
 from etcd_resize_cli.repair.client_advice import describe_client_steps, describe_remaining_client_steps
+from tests.support import patroni_operator as operator
 
 Describe = Callable[..., Iterator[str]]
 NOTHING = LeaseSummary(is_patroni_list_complete=True, auth_enabled=False)
@@ -51,3 +52,28 @@ def test_data_that_was_not_read_may_have_patroni_and_users(describe: Describe) -
     logins, patroni = describe(None)
     assert logins.startswith("If etcd has users")
     assert "docs/patroni.md#the-safe-order is required" in patroni
+
+
+def test_printed_steps_are_those_that_the_tested_operator_follows_in_the_same_order(
+    describe: Describe,
+) -> None:
+    remaining = "\n".join(describe(PAUSED))
+    assert "patronictl restart" not in remaining
+    for phrase in (
+        "pg_stat_replication",
+        "Stop Patroni on every node",
+        operator.STOP_POSTGRESQL,
+        f"{operator.READ_CONTROL_DATA} on every node",
+        *operator.TIMELINE_FIELDS,
+        operator.STATE_FIELD,
+        *operator.REPLICA_STATES,
+        *operator.LOCATION_FIELDS,
+        "Do not continue if a node cannot be read",
+        operator.TIME_FIELD,
+        "on the chosen node only",
+        operator.RESUME,
+        operator.FAILOVER.replace(" orders", ""),
+        "as Leader, start Patroni on the other nodes",
+    ):
+        assert phrase in remaining
+        remaining = remaining.partition(phrase)[2]

@@ -146,7 +146,7 @@ def test_dry_run_continues_an_unfinished_comparison_and_writes_nothing(
     ]
     assert "an old sync or failover key" in printed
     assert "not atomic" in printed
-    assert "has deleted since this command started can count as missing" in " ".join(printed.split())
+    assert "has deleted since then can count as missing" in " ".join(printed.split())
 
 
 def test_obstacle_is_reported_after_the_preview_and_before_the_question(

@@ -44,5 +44,6 @@ def test_restore_of_data_with_users_says_twice_which_clients_to_restart() -> Non
     recovery, advice = Recovery(operations), "Restart every client that logs in with a password"
     lost_members = recovery.restore_snapshot(uri, dry_run=False)
     assert operations.output.getvalue().count(advice) == 1
+    assert "The users could not be compared" in operations.output.getvalue()
     recovery.replace_lost_members(lost_members)
     assert operations.output.getvalue().splitlines()[-1].startswith(advice)

@@ -110,8 +110,8 @@ def test_short_leases_are_revoked_with_their_keys_and_other_data_is_kept(
             "/service/old/config",
             "/app/config",
         ):
-            etcd.put(key, "x")
-        etcd.put("/service/old/initialize", "x", lock)
+            etcd.put(key, "7000000001")
+        etcd.put("/service/old/initialize", "7000000002", lock)
         etcd.compact(etcd.delete_prefix("/service/old/").header.revision, physical=True)
         before = {meta.key: (value, meta.mod_revision, meta.lease_id) for value, meta in etcd.get_all()}
 

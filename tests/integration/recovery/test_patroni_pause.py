@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from dataclasses import dataclass
+import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-import yaml
 
-from etcd_resize.etcd.client import create_client
-from etcd_resize.model.membership import User
+from etcd_resize.etcd.client import EtcdClient, create_client
+from etcd_resize.handlers.etcd_proxy import read_cluster_status_and_test_voters
+from etcd_resize.model.membership import HEALTH_KEY, User
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.bare_restore import RestorableEtcd
-from tests.support.patroni import Node, Settings
 from tests.support.patroni_pair import PatroniPair
+from tests.support.patroni_site import Site, run_for_each
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -31,39 +29,6 @@ SCOPES: dict[str, dict[str, object]] = {
 }
 """The dynamic configuration of each Patroni cluster. ``newer`` is created after the snapshot."""
 DEMOTION_MESSAGE = "demoting self because DCS is not accessible"
-
-
-@dataclass
-class Site:
-    """An etcd, and the resources for its Patroni nodes."""
-
-    etcd: RestorableEtcd
-    folder: Path
-    addresses: Iterator[str]
-    cleanup: ExitStack
-
-    def create_node(self, kind: type[Node], name: str, scope: str, version: str, **dynamic: object) -> Node:
-        section = {"hosts": [self.etcd.identity.client_url.removeprefix("http://")], "use_proxies": True}
-        if user := self.etcd.user:
-            section |= {"username": user.name, "password": user.password}
-        settings = Settings(scope, yaml.safe_dump({"etcd3": section}), version, dynamic)
-        node = kind(settings, self.folder / scope / name, next(self.addresses))
-        self.cleanup.callback(node.tear_down)
-        return node
-
-
-@pytest.fixture
-def site(etcd: Path, addresses: list[str], tmp_path: Path) -> Iterator[Site]:
-    subnet = addresses[0].rpartition(".")[0]
-    with ExitStack() as cleanup:
-        member = RestorableEtcd(etcd, tmp_path / "etcd", addresses[0])
-        cleanup.callback(member.process.kill)
-        yield Site(member, tmp_path, (f"{subnet}.{last}" for last in range(20, 40)), cleanup)
-
-
-def run_for_each(action: Callable[[PatroniPair], None], pairs: list[PatroniPair]) -> None:
-    with ThreadPoolExecutor(len(pairs)) as pool:
-        list(pool.map(action, pairs))
 
 
 def start_both_nodes(pair: PatroniPair) -> None:
@@ -167,7 +132,7 @@ def test_paused_keys_are_ordinary_keys_that_survive_a_compaction_and_a_restart(
     request.addfinalizer(etcd.process.kill)
     with create_client(etcd.identity.client_url, None, timeout=20) as client:
         for name, value in {
-            "initialize": "7001",
+            "initialize": "7000000001",
             "config": '{"ttl":330}',
             "sync": "{}",
             "history": "[]",
@@ -180,7 +145,7 @@ def test_paused_keys_are_ordinary_keys_that_survive_a_compaction_and_a_restart(
             client.transaction(
                 [], [client.transactions.put(f"/many/{first + n}/config", "") for n in range(100)], []
             )
-        client.put("/service/newer/initialize", "7002")
+        client.put("/service/newer/initialize", "7000000002")
         client.put("/service/newer/config", "{}")
     live = etcd.find_patroni_clusters()
     etcd.stop()
@@ -190,16 +155,16 @@ def test_paused_keys_are_ordinary_keys_that_survive_a_compaction_and_a_restart(
         with create_client(etcd.identity.client_url, None, timeout=20) as client:
             return {
                 meta.key.decode(): (json.loads(value), meta.create_revision, meta.version)
-                for value, meta in client.get_prefix("/")
+                for value, meta in client.get_prefix("/service/")
             }
 
     restored = read_keys()
     assert {key: value for key, (value, _, _) in restored.items()} == {
         "/service/newer/config": {"pause": True},
-        "/service/newer/initialize": 7002,
+        "/service/newer/initialize": 7000000002,
         "/service/orders/config": {"ttl": 331, "pause": True},
         "/service/orders/history": [],
-        "/service/orders/initialize": 7001,
+        "/service/orders/initialize": 7000000001,
     }
     # etcd takes the next version from its index in memory. A member that joins later builds that index from the
     # compacted file, and must get the same result, or the members' data would differ.
@@ -209,3 +174,28 @@ def test_paused_keys_are_ordinary_keys_that_survive_a_compaction_and_a_restart(
     etcd.run_etcdctl("--dial-timeout=60s", "put", "/service/newer/config", "{}")
     for key in ("/service/orders/config", "/service/newer/config"):
         assert read_keys()[key] == ({}, restored[key][1], 2)
+
+
+def test_health_check_lists_the_paused_clusters_until_each_is_resumed(site: Site) -> None:
+    etcd = site.etcd
+
+    def list_paused(key: str = HEALTH_KEY) -> tuple[str, ...] | None:
+        with closing(EtcdClient([etcd.identity.client_url])) as client:
+            cluster_id = client.observe_cluster().cluster_id
+            return read_cluster_status_and_test_voters(client, time, cluster_id, key, "1").paused_patroni
+
+    for scope in "abc":
+        etcd.run_etcdctl("put", f"/service/{scope}/initialize", "7000000001")
+        etcd.run_etcdctl("put", f"/service/{scope}/config", "{}")
+    assert list_paused() == ()
+    etcd.start_from(etcd.stop())
+    assert list_paused() == ("/service/a/", "/service/b/", "/service/c/")
+    etcd.run_etcdctl("put", "/service/a/config", '{"pause":true,"ttl":40}')
+    etcd.run_etcdctl("put", "/service/b/config", "{}")
+    etcd.run_etcdctl("del", "--prefix", "/service/c/")
+    keys = etcd.run_etcdctl("get", "--prefix", "/")
+    assert list_paused(key="") == ("/service/a/",)
+    assert etcd.run_etcdctl("get", "--prefix", "/") == keys, "a read-only check has written"
+    assert list_paused() == ("/service/a/",)
+    etcd.run_etcdctl("put", "/service/b/config", '{"pause":true}')  # This pause is for maintenance.
+    assert list_paused() == ("/service/a/",)

@@ -188,12 +188,13 @@ def test_patroni_and_stack_keys_are_skipped_wherever_the_prefix_starts(
     complete = {
         b"/service/a/" + name: b"{}" for name in (b"initialize", b"config", b"sync", b"optime/leader")
     }
+    complete[b"/service/a/initialize"] = b"7000000001"
     incomplete = {b"/service/b/config": b"{}", b"/service/b/sync": b"{}"}
     others = {b"/service/ab/config": b"{}", b"/service/c/sync": b"1", b"/config": b"1", b"/initialize": b"1"}
     member.put(complete | incomplete | others | {HEALTH_KEY.encode(): b"1"})
     snapshot = member.save_snapshot()
     member.client.delete_prefix(b"/")
-    running = {b"/service/b/initialize": b"7", b"/service/b/config": b'{"ttl": 20}'}
+    running = {b"/service/b/initialize": b"7000000002", b"/service/b/config": b'{"ttl": 20}'}
     member.put(running)
 
     for prefix in (b"/service/a/sync", b"/service/a/optime/", b"/service/b/sync"):
@@ -203,6 +204,21 @@ def test_patroni_and_stack_keys_are_skipped_wherever_the_prefix_starts(
     assert run.compare() == {"patroni": 6, "reserved": 1, "missing": 4, "cluster-only": 1}
     run.write()
     assert member.read_values() == running | others
+
+
+def test_keys_named_initialize_and_config_are_restored_unless_they_have_patronis_values(
+    etcd: Path, start: StartMember
+) -> None:
+    member = start(etcd)
+    shop = {b"/shop/initialize": b"1", b"/shop/config": b"{}", b"/shop/cart": b"full"}
+    member.put(shop)
+    snapshot = member.save_snapshot()
+    member.client.delete_prefix(b"/shop/")
+    member.put({b"/shop/initialize": b"done", b"/shop/config": b"broken"})
+    run = member.start_restore(snapshot, b"/shop/", overwrite=True)
+    assert run.compare() == {"missing": 1, "different": 2}
+    run.write()
+    assert member.read_values() == shop
 
 
 def test_value_that_is_too_large_for_a_guarded_write_is_skipped_and_named(

@@ -18,7 +18,7 @@ from etcd_resize.model.specs import RestoreSnapshot
 from tests.support.snapshots import build_snapshot
 
 KEY = "etcd/restore/a.db"
-ORDERS = PatroniCluster("/service/orders/", "7001", "{}")
+ORDERS = PatroniCluster("/service/orders/", "7000000001", "{}")
 
 
 class CountingS3:
@@ -73,7 +73,11 @@ def test_second_request_does_not_read_the_snapshot_again() -> None:
 
 def test_result_is_not_used_for_other_content_leases_or_patroni_clusters() -> None:
     s3 = CountingS3()
-    results = {s3.prepare(), s3.prepare("keep"), s3.prepare(live=(PatroniCluster("/other/", "7002", "{}"),))}
+    results = {
+        s3.prepare(),
+        s3.prepare("keep"),
+        s3.prepare(live=(PatroniCluster("/other/", "7000000002", "{}"),)),
+    }
     s3.objects[KEY] = build_snapshot(version=b"3.6.0")
     assert len({result.uri for result in (*results, s3.prepare())}) == s3.downloads == 4
 

@@ -25,7 +25,12 @@ def plan_orders(
 ) -> SnapshotEdit:
     """Plan the edit of data with one Patroni cluster. ``values`` replaces the values of its keys."""
     names = "leader", "members/a", "members/b", "sync", "failover", "failsafe", "history", "status"
-    keys = {**dict.fromkeys(names, "x"), "initialize": "7001", "config": '{"ttl":330}', **(values or {})}
+    keys = {
+        **dict.fromkeys(names, "x"),
+        "initialize": "7000000001",
+        "config": '{"ttl":330}',
+        **(values or {}),
+    }
     leases = {"leader": LOCK, "members/a": LOCK, "members/b": REPLICA}
     changes = [
         ((ORDERS + name).encode(), value.encode(), leases.get(name, 0)) for name, value in keys.items()
@@ -49,39 +54,50 @@ def test_cluster_is_paused_and_loses_its_lock_whatever_the_ttl() -> None:
         "failsafe",
         "config",
     }
-    assert edit.puts == {b"/service/orders/config": b'{"ttl":330,"pause":true}'}
+    assert edit.puts == {
+        b"/service/orders/config": b'{"ttl":330,"pause":true}',
+        b"/etcd-resize/paused//service/orders/config": b"",
+    }
     assert (edit.summary.paused_prefixes, get_demotion_wait(edit.summary)) == ((ORDERS,), 0)
 
 
 def test_cluster_that_is_only_in_the_live_data_is_created_paused() -> None:
-    live = (PatroniCluster("/service/newer/", "7002", '{"pause":true}'),)
+    live = (PatroniCluster("/service/newer/", "7000000002", '{"pause":true}'),)
     edit = plan_snapshot_edit({}, [], "auto", PatroniHandling(pause=True, live_clusters=live))
-    assert edit.puts == {b"/service/newer/initialize": b"7002", b"/service/newer/config": b'{"pause":true}'}
+    assert edit.puts == {
+        b"/service/newer/initialize": b"7000000002",
+        b"/service/newer/config": b'{"pause":true}',
+        b"/etcd-resize/paused//service/newer/config": b"",
+    }
     assert (edit.deletions, edit.summary.changes_data) == ((), True)
     assert edit.summary.previously_paused_prefixes == ("/service/newer/",)
 
 
 def test_cluster_with_a_new_database_keeps_its_live_identifier_and_configuration() -> None:
     edit = plan_orders(
-        PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "8001", '{"ttl":20}'),))
+        PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "8000000001", '{"ttl":20}'),))
     )
-    assert edit.puts[b"/service/orders/initialize"] == b"8001"
+    assert edit.puts[b"/service/orders/initialize"] == b"8000000001"
     assert json.loads(edit.puts[b"/service/orders/config"]) == {"ttl": 20, "pause": True}
     assert {"initialize", "history", "status"} < list_deleted_names(edit)
 
 
 def test_damaged_live_configuration_does_not_replace_that_of_the_snapshot() -> None:
-    edit = plan_orders(PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7001", "{oops"),)))
+    edit = plan_orders(
+        PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7000000001", "{oops"),))
+    )
     assert edit.puts == plan_orders().puts
 
 
-@pytest.mark.parametrize("values", [{"initialize": "yes"}, {"config": "[{}]"}, {"config": "{broken"}])
-def test_keys_that_may_belong_to_another_application_are_reported_but_not_rewritten(
+@pytest.mark.parametrize(
+    "values", [{"initialize": "yes"}, {"initialize": "1"}, {"initialize": "", "config": "[{}]"}]
+)
+def test_keys_of_another_application_are_neither_reported_nor_rewritten(
     values: dict[str, str],
 ) -> None:
     edit = plan_orders(values=values)
     assert (edit.puts, edit.deletions, edit.revoked_leases) == ({}, (), set())
-    assert (edit.summary.patroni_prefixes, edit.summary.paused_prefixes) == ((ORDERS,), ())
+    assert (edit.summary.patroni_prefixes, edit.summary.paused_prefixes) == ((), ())
 
 
 @pytest.mark.parametrize(
@@ -137,7 +153,7 @@ def test_large_snapshot_is_unknown_only_if_it_may_have_patroni_and_is_not_read(
     monkeypatch: pytest.MonkeyPatch, key: bytes, policy: str, paused: tuple[str, ...], *, is_complete: bool
 ) -> None:
     monkeypatch.setattr(snapshot_edit, "LARGE_SNAPSHOT_BYTES", 0)
-    empty, puts = build_snapshot(), {key: b"7001", b"/service/orders/config": b"{}"}
+    empty, puts = build_snapshot(), {key: b"7000000001", b"/service/orders/config": b"{}"}
     data = b"".join(
         snapshot_file.stream_edited_snapshot(lambda at, size: empty[at : at + size], (), (), puts)
     )
@@ -145,3 +161,10 @@ def test_large_snapshot_is_unknown_only_if_it_may_have_patroni_and_is_not_read(
         lambda at, size: data[at : at + size], len(data), policy, PAUSE, summarize=False
     )
     assert (edit.summary.is_patroni_list_complete, edit.summary.paused_prefixes) == (is_complete, paused)
+
+
+def test_pause_record_of_an_earlier_recovery_is_deleted_before_it_is_written_again() -> None:
+    record = b"/etcd-resize/paused//service/orders/config"
+    handling = PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7000000001", "{}"),))
+    edit = plan_snapshot_edit({}, [(record, b"", 0)], "auto", handling)
+    assert (edit.deletions, edit.puts[record]) == ((record,), b"")

@@ -70,6 +70,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         snapshot_checked=to_dict(observed.last_check) if observed.last_check else None,
         certificate_days=get_days_until_function_certificate_expires(observed),
         rejected_clients=_find_clients_with_rejected_certificates(observed),
+        paused_patroni=observed.paused_patroni,
         healing=report.healing.step_text if report.healing else "off",
         refreshing=report.refreshing.step_text if report.refreshing else "off",
         recovering=state.recovery.unfinished,

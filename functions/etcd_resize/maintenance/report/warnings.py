@@ -18,6 +18,7 @@ from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning import clients
 from etcd_resize.planning.evidence import find_early_warnings
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.patroni import find_pause_warnings
 from etcd_resize.planning.rules import (
     DOWNGRADE_CANCEL_COMMAND,
     format_member_labels,
@@ -41,6 +42,7 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
     if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from find_pause_warnings(observed.paused_patroni)
     yield from find_early_warnings(observed.evidence, observed.now)
     yield from _find_snapshot_warnings(observed)
     if check_problem := find_snapshot_check_problem(observed):
