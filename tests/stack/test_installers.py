@@ -38,6 +38,12 @@ PAGE = read_command_blocks("docs/existing-cluster.md")
 (SNAPSHOT_COMMANDS,) = PAGE["Migrate through a snapshot"]
 
 
+def format_parameters(world: World, **parameters: str) -> str:
+    """Format the command's arguments for a new stack with one member."""
+    values = {**world.playground.get_required_parameters(), **world.timeout_parameters, **parameters}
+    return f"ClusterSize=1 ClusterName={world.stack} " + " ".join(map("=".join, values.items()))
+
+
 def write_through_json_gateway(old: InstallerCluster, url: str, operations: int) -> None:
     """Send a transaction with the old credentials through etcd's JSON gateway, which Patroni uses."""
     connection = HTTPConnection(urlsplit(url).netloc, timeout=10)
@@ -98,7 +104,7 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         desk.run_commands(
             IMPORT_CRL_COMMANDS, {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]}
         )
-        deploy = f"etcd-resize deploy ClusterSize=1 {' '.join(map('='.join, parameters.items()))} VpcId=… SubnetIds=…"
+        deploy = f"etcd-resize deploy {format_parameters(world, **parameters)}"
         assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])
         assert "revocation list" in desk.deploy([deploy]).partition("the release is uploaded")[0]
         new_urls = [f"https://{world.machines[0].address}:2379"]
@@ -123,7 +129,7 @@ def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
         secret = old.prepare_join_parameters(playground)["EtcdPasswordSecret"]
         playground.client("s3").create_bucket(Bucket=secret)
         setup = f"export ETCDCTL_ENDPOINTS={old.endpoints[0]} ETCDCTL_USER=root:{ROOT_PASSWORD}"
-        parameters = f"ClusterSize=1 Tls=off EtcdUser=root EtcdPasswordSecret={secret} VpcId=… SubnetIds=…"
+        parameters = format_parameters(world, Tls="off", EtcdUser="root", EtcdPasswordSecret=secret)
         desk.deploy(
             [setup, *SNAPSHOT_COMMANDS],
             {"my-bucket": secret, "--stack migrated": f"--stack migrated {parameters}"},
