@@ -4,7 +4,7 @@
 #   PYTHON=/path/to/python3     the Python interpreter
 #   ETCD_VERSION=3.7.4          the etcd version of the tests and of process machines
 #   MACHINES=container          boot Debian in containers (root, Linux); their root file systems are in the user's cache
-#   DEMO=replace, DEMO=upgrade  show another operation than a resize
+#   DEMO=replace                show another operation than a resize: replace, upgrade or adopt
 #   PORT=4567                   the playground's port; by default it finds a free one
 #   WORKERS=4                   the number of processes that run tests in parallel
 #   OPTIONS='--network 127.90'  further options for the demo and the playground
@@ -252,9 +252,9 @@ user-data: .venv/stamp ## print the UserData that an instance would receive; tak
 	@$(PY) -m scripts.user_data
 
 .PHONY: demo
-demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade; MACHINES=container
+demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade, adopt; MACHINES=container
 	@test $(DEMO) != upgrade || $(MAKE) etcd-versions || true
-	@$(PY) -m playground.demo --demo $(DEMO) --machines $(MACHINES) $(PLAYGROUND_OPTIONS)
+	@$(PY) $(if $(filter adopt,$(DEMO)),-m playground.demo.adopt,-m playground.demo --demo $(DEMO) --machines $(MACHINES)) $(PLAYGROUND_OPTIONS)
 
 .PHONY: aws-trial
 aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally

@@ -115,6 +115,7 @@ def build_parser() -> argparse.ArgumentParser:
     command("resize", "change the number of members")
     command("replace", "replace members, for a newer image or changed parameters")
     command("upgrade", "upgrade etcd, through all versions that it requires")
+    command("adopt", "finish a migration: remove the old members, and take the cluster over")
     command("why", "print the reason of the last failed change")
     command("logs", "print the etcd log of a member, or the log of a function of the stack")
     command("connect", "download the client's certificate, and print the variables for etcdctl")

@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.assessment import assess_cluster
 from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -51,6 +52,7 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
             "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
             " etcd-resize delete"
         )
+    remaining_voters = ", ".join(summary.list_foreign_voters(health))
     bucket_fate = (
         "stays, but it will have no last snapshot."
         if arguments.without_snapshot
@@ -67,6 +69,7 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
             if shares_s3_endpoint
             else ""
         )
+        + (f"\nThe cluster keeps running on {remaining_voters}." if remaining_voters else "")
         + (f"\n{hcl.TERRAFORM_DELETE_WARNING}" if stack.parameters.get(hcl.MANAGED_BY_PARAMETER) else ""),
     )
     if not arguments.yes:
@@ -104,12 +107,13 @@ def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) ->
     ``obstacle`` is the reason why the last snapshot cannot be taken, or empty. An unsafe deletion would fail
     halfway, after CloudFormation has deleted the Lambda functions that a retry needs.
     """
-    if (foreign_members := summary.list_foreign_voters(health)) and not stack.parameters.get(
-        "ExistingEndpoints"
-    ):
+    foreign_members = summary.list_foreign_voters(health)
+    has_own_voters = any(voter.is_own for voter in assess_cluster(health).voters)
+    if foreign_members and has_own_voters and not stack.parameters.get("ExistingEndpoints"):
         raise CommandError(
             f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the"
-            " stack of these members, or run etcdctl member remove for each of them"
+            " stack of these members, or run etcdctl member remove for each of them. To leave the cluster to them"
+            " instead, see docs/migrating.md#move-a-cluster-out-of-a-stack"
         )
     if obstacle:
         raise CommandError(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.report import (
     UNAVAILABLE,
@@ -145,7 +146,13 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
     names = outputs.get("Outdated", "none")
     if names == "none":
         return ""
-    return f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
+    notice = f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
+    if PEER_NAME_CHECK in names:
+        notice += (
+            f"\nThose with {PEER_NAME_CHECK} do not check their peers' names, so any certificate of the certificate"
+            " authority can act as a member."
+        )
+    return notice
 
 
 def describe_defragmentation_risk(report: HealthReport) -> str:

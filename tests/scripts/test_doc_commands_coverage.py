@@ -20,7 +20,6 @@ UNTESTED_COMMANDS = {
     "aws cloudformation continue-update-rollback": "the playground's KMS denies no request, so no rollback gets stuck",
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
     "butane --strict": "no package here has Butane; Ignition's own program validates the documents",
-    "etcdctl member remove": "it needs the ID of a member; the tests remove members by the same call",
     "make bench": "it measures for a quarter of an hour",
     "make lock": "its result depends on the package index",
     "make proto": "it needs packages that nothing else does",

@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.console import Console
 
 from playground.client.local import Playground
 from playground.demo import __main__ as demo
+from playground.demo import adopt
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
 
 pytestmark = [
-    pytest.mark.ci,
     pytest.mark.stack,
     pytest.mark.timeout(300),
     pytest.mark.usefixtures("own_signals"),
@@ -42,6 +44,7 @@ class SharedPlayground:
         pass
 
 
+@pytest.mark.ci
 def test_demo_succeeds_on_a_real_deployment_behind_a_proxy(
     playground: Playground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -59,3 +62,14 @@ def test_demo_succeeds_on_a_real_deployment_behind_a_proxy(
     assert [(row["from"], row["to"]) for row in result["steps"]] == [(0, 1), (1, 0)]
     assert (result["writes"]["failed"], result["writes"]["lost"]) == (0, 0)
     assert result["writes"]["acked"] > 0
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_adoption_demo_loses_no_write(tmp_path: Path) -> None:
+    result = tmp_path / "result.json"
+    options = adopt.Options(
+        directory=tmp_path / "playground", port=find_free_port(), network=COMMAND_NETWORK, result=result
+    )
+    assert adopt.run_demo(options, Console()) == 0
+    assert json.loads(result.read_text())["writes"]["acked"] > 0

@@ -8,7 +8,6 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -22,7 +21,7 @@ from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 from playground.client.local import Playground
 from playground.host.tools import find_etcd
-from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
+from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
@@ -43,7 +42,6 @@ NewWorld = Callable[[Playground, str], World]
 
 PAGE = read_command_blocks("docs/existing-cluster.md")
 (JOIN_COMMANDS,) = PAGE["Add members to an existing cluster"]
-MOVE_LEADER_COMMANDS, REMOVE_MEMBER_COMMANDS, TAKE_OVER_COMMANDS = PAGE["Migrate a cluster into a stack"]
 (JOIN_TLS_COMMANDS,) = PAGE["With TLS"]
 (ADD_ONE_MEMBER_COMMANDS,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
 EXAMPLE_ENDPOINTS = "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379"
@@ -120,32 +118,6 @@ def adapt_commands(lines: Sequence[str]) -> list[str]:
     return [line.replace("fourth", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
 
 
-def remove_original_members(desk: DocShell) -> None:
-    """Move the leadership to a new member and remove the original members, as the page describes."""
-    connect, members, move = adapt_commands(MOVE_LEADER_COMMANDS)
-    desk.run_and_keep_environment([connect])
-    listed = [line.split(", ") for line in desk.run_commands([members]).splitlines()]
-    identities = {name: identity for identity, _, name, *_ in listed}
-    desk.run_commands([move], {"<new>": identities["moved-1"]})
-    for name in sorted(identities.keys() - set(MIGRATED_MEMBER_NAMES)):
-        wait_until(
-            partial(try_to_remove_member, desk, identities[name]),
-            f"etcd accepts the removal of {name}",
-            interval=SLOW_POLL_INTERVAL_SECONDS,
-        )
-
-
-def try_to_remove_member(desk: DocShell, member_id: str) -> bool:
-    """Run the page's commands that remove a member. Return False after the refusal that the page says to retry."""
-    try:
-        desk.run_commands(adapt_commands(REMOVE_MEMBER_COMMANDS), {"<old>": member_id})
-    except AssertionError as error:
-        if "etcdserver: unhealthy cluster" not in str(error):
-            raise
-        return False
-    return True
-
-
 @pytest.mark.long
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
@@ -162,8 +134,7 @@ def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": old}):
         desk.deploy(adapt_commands(JOIN_COMMANDS), {EXAMPLE_ENDPOINTS: old})
     with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": new}):
-        remove_original_members(desk)
-        desk.deploy(adapt_commands(TAKE_OVER_COMMANDS))
+        desk.run_commands(["etcd-resize adopt --yes"])
     assert world.list_member_names() == MIGRATED_MEMBER_NAMES
     assert playground.get_outputs("moved")["ClientEndpoints"] == new
     world.delete()
@@ -231,7 +202,7 @@ def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
         with run_writers(
             tmp_path / "after", r"moved-\g<1>.moved.internal", ETCDCTL_DISCOVERY_SRV="moved.internal"
         ):
-            remove_original_members(desk)
+            desk.run_commands(["etcd-resize adopt --yes"])
             wait_until(lambda: not any(member.is_running for member in members), "the old members end")
             assert world.list_member_names() == MIGRATED_MEMBER_NAMES
             world.resize(4)

@@ -16,6 +16,7 @@ from typing import Any
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient, diagnose_auth_error
+from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterView,
@@ -92,6 +93,8 @@ class FakeCluster:
     """How many seconds a snapshot takes."""
     failing_snapshots: int = 0
     """How many of the next snapshots fail halfway."""
+    open_streams: dict[int, int] = field(default_factory=dict)
+    """The number of streams that clients have open, by member ID."""
     broken_links: set[tuple[int, int]] = field(default_factory=set)
     """The pairs of member IDs in which the first member reports no connection to the second."""
     metrics: dict[int, dict[str, Any]] = field(default_factory=dict)
@@ -372,6 +375,13 @@ class FakeGateway:
 
     def is_serving_v2_api(self, member: Member) -> bool:
         return self.cluster.serves_v2 and self.cluster.is_serving(member)
+
+    def fetch_activity(self, urls: Iterable[str]) -> list[MemberActivity]:
+        member_ids = (metrics.member_id for metrics in self.fetch_metrics(urls).values())
+        return [
+            MemberActivity(member_id, {}, open_streams=self.cluster.open_streams.get(int(member_id, 16), 0))
+            for member_id in member_ids
+        ]
 
     def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
         cluster = self.cluster

@@ -296,7 +296,7 @@ class FakeStack(FakeCloudFormation):
             return
         if self.tls:
             machine.certificate, machine.revoked = (
-                re.search(rf"-----BEGIN {kind}-----[^-]+-----END {kind}-----\n", text)[0]  # type: ignore[index]
+                re.search(rf"(-----BEGIN {kind}-----[^-]+-----END {kind}-----\n)+", text)[0]  # type: ignore[index]
                 for kind in ("CERTIFICATE", "X509 CRL")
             )
         if self.tls and text.startswith(machine.certificate + machine.revoked):

@@ -29,6 +29,7 @@ from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import REPAIR_COMMAND, LearnerBehind, LockedOut, Problem, Refused, Retryable
 from etcd_resize.etcd import key_search
 from etcd_resize.etcd.snapshot_file import verify_stream
+from etcd_resize.model.member_activity import MemberActivity, parse_member_activity
 from etcd_resize.model.member_metrics import MemberMetrics, parse_member_metrics
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
@@ -909,6 +910,11 @@ class EtcdClient:
         The check lists the members, which needs no login and adds nothing to etcd's Raft log.
         """
         return fetch_http_page(self._get_member_url(member), "/v2/members", self._credentials) is not None
+
+    def fetch_activity(self, urls: Iterable[str]) -> list[MemberActivity]:
+        """Read the request counters at these client URLs in parallel, and leave out those that cannot be read."""
+        pages = self._pool.map(lambda url: fetch_http_page(url, "/metrics", self._credentials), urls)
+        return [activity for page in pages if page and (activity := parse_member_activity(page))]
 
     def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
         """Read the metrics at these client URLs in parallel, and return them by URL.

@@ -14,6 +14,7 @@ from typing import Any
 from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
 from etcd_resize.model.load import LiveData
+from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
@@ -231,6 +232,10 @@ class Gateway:
         )
         statuses = _parse_statuses(identities, response["statuses"]) if "statuses" in response else {}
         return from_dict(ClusterExamination, response), statuses
+
+    def fetch_activity(self, urls: Sequence[str]) -> list[MemberActivity]:
+        """Return the request counters of the members at these client URLs. Reading them does not change them."""
+        return [from_dict(MemberActivity, data) for data in self._send_operation("activity", urls=urls)]
 
     def fetch_metrics(self) -> dict[str, MemberMetrics]:
         """Return the metrics of each endpoint that serves them, by URL. This needs neither a login nor a quorum."""

@@ -364,6 +364,7 @@ class EtcdProxy:
                 etcd, arguments, event.get("instances", ())
             ),
             "probe_ports": lambda: self._probe_member_ports(event["access"], arguments),
+            "activity": lambda: etcd.fetch_activity(arguments["urls"]),
             "metrics": lambda: fetch_metrics_and_watch_suspect_links(
                 etcd, self.clock, event["access"]["endpoints"], None
             ),

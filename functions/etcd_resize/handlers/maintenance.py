@@ -1,7 +1,7 @@
 """Implement the Lambda function ``ClusterMaintenance``.
 
-It takes snapshots and defragments the members, on a schedule or on demand. It also manages etcd's users, and
-makes instances upload their logs.
+It takes snapshots and defragments the members, on a schedule or on demand. It also manages etcd's users,
+makes instances upload their logs, and removes the old members of a cluster that the stack adopts.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.services import Attributes, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.maintenance import authentication, member_logs, offsite_copies
+from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
+from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION
 from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import TakeSnapshot
@@ -94,6 +95,8 @@ ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
     "remove-user": authentication.remove_user,
     "enable-auth": authentication.enable_authentication,
     "disable-auth": authentication.disable_authentication,
+    SURVEY_ACTION: adoption.survey_old_members,
+    REMOVE_ACTION: adoption.remove_next_old_member,
 }
 """The handler of each action. The schedule uses the action "upkeep", which takes a snapshot and then defragments."""
 

@@ -70,6 +70,12 @@ def test_stack_is_not_deleted_if_unmanaged_members_would_lose_quorum(monkeypatch
     with pytest.raises(CommandError, match=r"^nothing was deleted, because more-1 would lose the quorum"):
         delete_command.run(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
+    # After the stack's members have been removed, the others no longer depend on them.
+    health["members"] = [other]
+    monkeypatch.setattr("sys.stdin", StringIO("no\n"))
+    with pytest.raises(CommandError, match=r"^nothing was deleted$"):
+        delete_command.run(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=False))
+
 
 def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
     monkeypatch: pytest.MonkeyPatch,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,7 @@ from tests.support import events
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
+from tests.support.installers import IS_CA, issue_certificate
 
 LOCATION, OWN_CA = "theirs/authority.json", "etcd/pki/authority"
 SETTINGS = {"Tls": "on", "ExistingTlsBucketKey": LOCATION, "Replacements": " ".join(["blue"] * 8)}
@@ -133,6 +135,27 @@ def test_members_that_accept_any_peer_are_outdated_until_replaced(
     migrated.resize(3, ExistingEndpoints="", Replace1="green")
     migrated.resize(3, ExistingTlsBucketKey="", Replace2="green")
     assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "etcd-3 (PeerNameCheck)"
+
+
+def test_chain_and_revocation_list_of_an_intermediate_ca_survive_the_import(tmp_path: Path) -> None:
+    for name in ("root", "ca"):
+        issue_certificate(tmp_path, name, "root", IS_CA)
+    root, certificate, key = ((tmp_path / f"{name}.pem").read_text() for name in ("root", "ca", "ca-key"))
+    crl = pki.build_crl(pki.CaKeyPair(certificate, key), {"abc": 1.0}, FakeClock().time())
+    document = json.dumps({"certificate": root + certificate, "key": key, "crl": crl}).encode()
+    world = FakeStack(
+        existing={"old": "10.9.0.1"},
+        settings=dict(SETTINGS),
+        bucket=FakeBucket(key_store={LOCATION: document}),
+    )
+    world.resize(1)
+    del world.etcd.members[0]
+    world.etcd.leader = world.etcd.members[0].id
+    world.resize(1, ExistingEndpoints="")
+    world.resize(2, ExistingTlsBucketKey="")
+    before, after = world.machines.values()
+    assert root in after.authorities == before.authorities
+    assert "abc" in pki.parse_revoked_serials(after.revoked, certificate)
 
 
 def test_new_cluster_imports_the_users_ca_with_a_warning() -> None:

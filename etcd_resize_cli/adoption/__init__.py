@@ -1,0 +1,1 @@
+"""Finish the migration of an existing cluster into a stack."""

@@ -1,0 +1,114 @@
+"""Remove the old members of a cluster that a stack has joined, and make the cluster the stack's own.
+
+The maintenance function examines and removes the members, and a stack update does the rest. Each run starts from
+what it finds in the cluster, so an interrupted adoption continues when the command is run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, find_instances
+from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION, AdoptionSurvey
+from etcd_resize.model.serialization import from_dict
+from etcd_resize.planning.adoption import find_obstacles, find_risks
+from etcd_resize_cli.adoption.preview import describe_adoption, describe_traffic
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    get_cluster_stack,
+    invoke_function_or_require_upgrade,
+    require_updatable,
+)
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.diagnosis.summary import format_outdated_members_notice
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair.progress import show_progress
+
+
+@dataclass(frozen=True)
+class Adoption:
+    """One run of ``etcd-resize adopt`` on a stack that has ``ExistingEndpoints``."""
+
+    changer: StackChanger
+    stack: Stack
+    needs_confirmation: bool
+    accepts_risks: bool
+    """Whether to go on although the old members have clients, or the stack has too few members."""
+
+    def run(self) -> None:
+        """Show the plan, and carry it out unless this is a dry run. Raise CommandError if it is refused or fails."""
+        survey, echo = self._survey_cluster(), self.changer.echo
+        echo("\n".join(describe_adoption(self.stack, survey)))
+        self._require_no_obstacles(survey, "Nothing was changed")
+        for risk in find_risks(survey):
+            echo(f"Warning: {risk.text}.")
+        if self.changer.dry_run:
+            echo("This was a dry run, so nothing was changed.")
+            return
+        if self.needs_confirmation:
+            confirm_with_stack_name(self.stack.name)
+        snapshot = self._invoke_maintenance("taking a snapshot", {"action": "snapshot"})["Snapshot"]
+        echo(f"The snapshot is {snapshot}")
+        self._remove_old_members(survey)
+        self._take_ownership()
+
+    def _remove_old_members(self, confirmed: AdoptionSurvey) -> None:
+        """Remove the old members one at a time, and examine the cluster again before each removal."""
+        while (survey := self._survey_cluster()).old_members:
+            if not {*survey.old_member_ids} <= {*confirmed.old_member_ids}:
+                raise CommandError("another member has joined in the meantime: run etcd-resize adopt again")
+            self._require_no_obstacles(survey, "The adoption has stopped")
+            if (next_member := survey.old_members[0]).traffic is None:
+                self.changer.echo(f"{next_member.member.label}: {describe_traffic(None)}")
+            event = {"action": REMOVE_ACTION, "members": survey.old_member_ids}
+            for step in self._invoke_maintenance("removing an old member", event)["Steps"]:
+                self.changer.echo(f"Done: {step}")
+
+    def _take_ownership(self) -> None:
+        """Clear ``ExistingEndpoints``, which also imports the certificate authority."""
+        changer = self.changer
+        stack = require_updatable(get_cluster_stack(changer.account, self.stack.id))
+        stack = changer.update(stack, {"ExistingEndpoints": ""}) or stack
+        changer.echo(
+            f"{stack.name} now owns the cluster. Clients find it at {stack.get_output('ClientEndpoints')}"
+        )
+        changer.echo("Disable etcd on the old hosts, so that it does not start there again.")
+        if notice := format_outdated_members_notice(stack.outputs):
+            changer.echo(notice)
+
+    def _require_no_obstacles(self, survey: AdoptionSurvey, outcome: str) -> None:
+        """Raise CommandError with all reasons against the adoption, if there are any."""
+        obstacles = [*find_obstacles(survey)]
+        if problems := [*obstacles, *(() if self.accepts_risks else find_risks(survey))]:
+            override = "" if obstacles else " To accept this instead, add --force."
+            reasons = "".join(f"- {problem}\n" for problem in problems)
+            raise CommandError(f"{outcome}, because:\n{reasons}Then run etcd-resize adopt again.{override}")
+
+    def _survey_cluster(self) -> AdoptionSurvey:
+        """Return the maintenance function's survey, completed with what EC2 knows about the old members.
+
+        The function recognizes another stack's member only while it can reach that member's agent.
+        """
+        response = self._invoke_maintenance(
+            "looking for clients of the old members", {"action": SURVEY_ACTION}
+        )
+        survey = from_dict(AdoptionSurvey, response)
+        filters = {
+            "tag-key": [PROVIDER_TAG],
+            "vpc-id": [self.stack.parameters["VpcId"]],
+            **NOT_TERMINATED_FILTER,
+        }
+        instances = find_instances(self.changer.account.client("ec2"), filters)
+        addresses = {instance.get("PrivateIpAddress") for instance in instances}
+        old_members = (
+            replace(old, is_managed=True) if old.member.hosts & addresses else old
+            for old in survey.old_members
+        )
+        return replace(survey, old_members=tuple(old_members))
+
+    def _invoke_maintenance(self, description: str, event: Mapping[str, Any]) -> dict[str, Any]:
+        with show_progress(self.changer.console, description):
+            return invoke_function_or_require_upgrade(self.changer.account, self.stack, "upkeep", event)

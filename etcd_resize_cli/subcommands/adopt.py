@@ -1,0 +1,39 @@
+"""Define the subcommand ``etcd-resize adopt``."""
+
+from __future__ import annotations
+
+import argparse
+
+from etcd_resize_cli.adoption.procedure import Adoption
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import get_cluster_stack, require_updatable
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.service_roles import choose_service_role_and_prepare_stack
+from etcd_resize_cli.subcommands.options import add_yes_option
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize adopt``."""
+    parser.add_argument(
+        "--dry-run", action="store_true", help="only run the checks, and print what would happen"
+    )
+    add_yes_option(parser)
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="go on although clients use the old members, or the stack's members survive fewer failures",
+    )
+
+
+def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
+    """Finish the migration of an existing cluster into the stack, after confirmation."""
+    stack = require_updatable(get_cluster_stack(account, name))
+    if not stack.parameters.get("ExistingEndpoints", "").strip():
+        print(f"{name} already owns its cluster, so there is nothing to adopt.")
+        return 0
+    changer, _ = choose_service_role_and_prepare_stack(
+        StackChanger(account, name, create_console(), dry_run=arguments.dry_run)
+    )
+    Adoption(changer, stack, needs_confirmation=not arguments.yes, accepts_risks=arguments.force).run()
+    return 0

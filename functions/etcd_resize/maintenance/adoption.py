@@ -1,0 +1,135 @@
+"""Examine and remove the old members of a cluster that the stack has joined, for ``etcd-resize adopt``.
+
+Each invocation removes at most one member, so that an interrupted command stops the adoption. No progress is stored,
+because etcd's member list shows what is left to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from typing import Any
+
+from etcd_resize.aws import call_with_retries
+from etcd_resize.engine.executor import ControlLoop, StepHandler
+from etcd_resize.engine.link_check import plan_with_links
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import InvalidRequest, Problem, Refused
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.maintenance.renewal import build_member_identity
+from etcd_resize.model.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
+from etcd_resize.model.member_activity import MemberActivity
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY, MoveLeader, Plan, RemoveMember
+from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.specs import READY
+from etcd_resize.planning import adoption
+from etcd_resize.planning.advertised_urls import select_remote_urls
+from etcd_resize.planning.rules import Progress
+
+HEALTH_CHECK_SECONDS = 2.0
+"""How long a health check usually takes at most from its first request to a member to its last one."""
+REMOVAL_TIMEOUT_SECONDS = 90.0
+"""How long one removal may take in addition to ``StabilizationSeconds``."""
+LOCK_RETRY_INTERVAL_SECONDS = 2.0
+
+
+def _connect_to_own_members(stack: Stack) -> Gateway:
+    """Return a gateway that does not rely on ``ExistingEndpoints``, whose members may have left.
+
+    Raises Refused if the stack has not joined an existing cluster.
+    """
+    if not stack.settings.endpoints:
+        raise Refused("the stack has no ExistingEndpoints, so there is nothing to adopt", CHECK_STATUS_REMEDY)
+    standalone = Stack(stack.services, stack.prefix, replace(stack.settings, endpoints=()))
+    return standalone.connect_to_endpoints(stack.state.endpoints)
+
+
+def survey_old_members(context: MaintenanceContext) -> dict[str, Any]:
+    """Examine the cluster and the clients of its old members, and return a serialized ``AdoptionSurvey``."""
+    stack, gateway = context.stack, _connect_to_own_members(context.stack)
+    view, state = gateway.view(), stack.state
+    old_members, blocker = adoption.list_old_members(view, state), adoption.find_removal_blocker(view, state)
+    own_voters = [voter for voter in view.voters if voter not in old_members]
+    history = next(iter(_read_activity(gateway, own_voters).values()), MemberActivity("", {}))
+    compactions = {
+        (settings.get("AutoCompactionMode", ""), settings.get("AutoCompactionRetention", ""))
+        for settings in (managed.launch_settings for managed in state.members)
+    }
+    survey = AdoptionSurvey(
+        _examine_old_members(stack, gateway, old_members) if old_members else (),
+        len(own_voters),
+        Problem("refused", blocker.reason, blocker.remedy) if blocker else None,
+        None if history.compact_revision is None else max(history.compact_revision, 1),
+        history.revision,
+        tuple(sorted(compactions)),
+    )
+    return to_dict(survey)
+
+
+def _examine_old_members(stack: Stack, gateway: Gateway, members: Sequence[Member]) -> tuple[OldMember, ...]:
+    """Measure the client traffic of each member, and find out whether an agent of this project runs beside it."""
+    identities = {member.id: build_member_identity(stack.cluster, member) for member in members}
+    statuses = stack.services.proxy.get_instance_statuses(identities.values())
+    readings = [_read_activity(gateway, members)]
+    for seconds in (HEALTH_CHECK_SECONDS, CLIENT_WINDOW_SECONDS):
+        stack.services.clock.sleep(seconds)
+        readings.append(_read_activity(gateway, members))
+    return tuple(
+        OldMember(
+            member,
+            adoption.compute_client_traffic(*(reading.get(format_hex_id(member.id)) for reading in readings)),
+            is_managed=statuses[identities[member.id]].state == READY,
+        )
+        for member in members
+    )
+
+
+def _read_activity(gateway: Gateway, members: Sequence[Member]) -> dict[str, MemberActivity]:
+    """Return the counters of those members that serve their metrics, by the ID that each page contains."""
+    urls = [url for member in members for url in select_remote_urls(member.client_urls)]
+    return {activity.member_id: activity for activity in gateway.fetch_activity(urls)}
+
+
+def remove_next_old_member(context: MaintenanceContext) -> dict[str, Any]:
+    """Remove one of the old members whose IDs the event lists, and return the steps that were taken."""
+    confirmed_ids = context.event.get("members")
+    if not isinstance(confirmed_ids, list):
+        raise InvalidRequest("the event must list the IDs of the old members in its field members")
+    stack, gateway = context.stack, _connect_to_own_members(context.stack)
+    clock, stabilization = stack.services.clock, stack.settings.stabilization_seconds
+    timeout, applied_steps = stabilization + REMOVAL_TIMEOUT_SECONDS, list[str]()
+
+    def apply_step(step: MoveLeader | RemoveMember) -> None:
+        if isinstance(step, MoveLeader):
+            gateway.move_leader(step.leader, step.target)
+        else:
+            gateway.remove(step.member)
+        applied_steps.append(str(step))
+
+    def plan_next_steps(view: ClusterView, progress: Progress) -> Plan:
+        # The state is read for each plan, because a stack update can begin at any time.
+        return plan_with_links(
+            stack,
+            gateway,
+            view,
+            lambda current: adoption.plan_next_removal(
+                current, stack.state, confirmed_ids, stabilization, progress
+            ),
+        )
+
+    handlers: dict[type, StepHandler] = {MoveLeader: apply_step, RemoveMember: apply_step}
+    with ExitStack() as lock:
+        # The invocation of an interrupted command may still hold the lock.
+        call_with_retries(
+            lambda: lock.enter_context(stack.hold_restart_lock(timeout)),
+            (Refused,),
+            REMOVAL_TIMEOUT_SECONDS,
+            LOCK_RETRY_INTERVAL_SECONDS,
+            clock,
+        )
+        deadline = min(context.deadline, clock.monotonic() + timeout)
+        ControlLoop(handlers, clock, deadline).run(gateway.view, plan_next_steps)
+    return {"Steps": applied_steps}

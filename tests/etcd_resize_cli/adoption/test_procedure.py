@@ -1,0 +1,157 @@
+"""Run ``etcd-resize adopt`` against the real maintenance function, with a simulated cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from io import StringIO
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from rich.console import Console
+
+from etcd_resize.errors import InvalidRequest, Refused
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.model.adoption import REMOVE_ACTION
+from etcd_resize.model.membership import Identity, Member
+from etcd_resize_cli.adoption import procedure
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+from tests.support.fake_stack import FakeMachine, FakeStack
+
+OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
+OWN_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
+STACK = Stack("etcd", "id", "UPDATE_COMPLETE", {"VpcId": "vpc-1"}, {"ClientEndpoints": "endpoints"})
+
+
+class JoinedStack(FakeStack):
+    """A stack whose three members have joined three old ones, of which the first leads."""
+
+    def __init__(self) -> None:
+        super().__init__(existing=OLD_MEMBERS)
+        self.resize(3)
+        self.etcd.history.clear()
+        self.ids = {member.name: member.id for member in self.etcd.members}
+        self.printed: list[str] = []
+
+    def invoke(self, event: Mapping[str, Any]) -> dict[str, Any]:
+        return run_maintenance_action(self.stack(), event, self.budget)
+
+    def adopt(self, *, force: bool = False, dry_run: bool = False, asks: bool = False) -> str:
+        changer = Mock(console=Console(file=StringIO()), echo=self.printed.append, dry_run=dry_run)
+        changer.update = lambda _, parameters: self.resize(len(self.member_entries), **parameters)
+        procedure.Adoption(changer, STACK, needs_confirmation=asks, accepts_risks=force).run()
+        return "\n".join(self.printed)
+
+    def assert_refused(self, message: str, **options: bool) -> None:
+        before = [*self.etcd.history], [*self.bucket.snapshots]
+        with pytest.raises(CommandError, match=message):
+            self.adopt(**options)
+        assert (self.etcd.history, self.bucket.snapshots) == before
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> JoinedStack:
+    world = JoinedStack()
+    monkeypatch.setattr(procedure, "invoke_function_or_require_upgrade", lambda *call: world.invoke(call[-1]))
+    monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: STACK)
+    monkeypatch.setattr(procedure, "find_instances", lambda *_: [])
+    return world
+
+
+def test_snapshot_and_leadership_come_before_the_first_removal(world: JoinedStack) -> None:
+    world.adopt()
+    steps = [
+        "The snapshot is",
+        "Done: move the leadership",
+        *(f"Done: remove {name}" for name in OLD_MEMBERS),
+    ]
+    assert [line[: len(step)] for line, step in zip(world.printed[1:6], steps, strict=True)] == steps
+    assert (world.list_member_names(), world.stack().settings.endpoints) == (OWN_NAMES, ())
+
+
+def test_dry_run_and_wrong_answer_change_nothing(world: JoinedStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "older than 1h" in world.adopt(dry_run=True)
+    assert (world.etcd.history, world.bucket.snapshots) == ([], [])
+    monkeypatch.setattr("sys.stdin", StringIO("yes\n"))
+    world.assert_refused("nothing was changed", asks=True)
+
+
+def test_clients_and_a_small_stack_are_refused_together_unless_forced(world: JoinedStack) -> None:
+    world.resize(2)
+    world.etcd.open_streams[world.ids["old-2"]] = 1
+    world.assert_refused(r"(?s)clients still use old-2 .* first run etcd-resize resize 3.*--force")
+    assert "Warning: clients still use old-2" in world.adopt(force=True)
+    assert world.list_member_names() == OWN_NAMES[:2]
+
+
+def test_dead_member_has_unknown_clients_and_leaves_first(world: JoinedStack) -> None:
+    world.etcd.down.add(world.ids["old-3"])
+    assert "10.9.0.3:2380: its clients are unknown" in world.adopt()
+    assert world.etcd.history[-3:] == ["remove old-3", "remove old-1", "remove old-2"]
+
+
+def test_member_with_an_agent_is_refused_even_if_forced(world: JoinedStack) -> None:
+    world.machines["i-other"] = FakeMachine(Identity("etcd", "old-2", OLD_MEMBERS["old-2"]), ready_at=0)
+    world.assert_refused("another stack manages old-2", force=True)
+
+
+@pytest.mark.parametrize(("down", "message"), [(1, "etcd-1 .* is not healthy"), (2, "would have no quorum")])
+def test_unhealthy_stack_is_refused_even_if_forced(world: JoinedStack, down: int, message: str) -> None:
+    world.etcd.down |= {world.ids[name] for name in OWN_NAMES[:down]}
+    world.assert_refused(message, force=True)
+
+
+def test_no_member_is_removed_if_the_new_ones_cannot_reach_each_other(world: JoinedStack) -> None:
+    own_ids = [world.ids[name] for name in OWN_NAMES]
+    world.etcd.broken_links |= {(first, second) for first in own_ids for second in own_ids}
+    with pytest.raises(Refused, match="would have no quorum"):
+        world.adopt(force=True)
+    assert world.etcd.history == ["snapshot etcd-1"]
+
+
+def begin_stack_update(world: JoinedStack) -> None:
+    prefix = world.stack().prefix
+    state, version = world.bucket.read_state(prefix)
+    world.bucket.write_state(prefix, replace(state, settled=False), version)
+
+
+SURPRISES: dict[str, Callable[[JoinedStack], object]] = {
+    "clients still use old-3": lambda world: world.etcd.open_streams.update({world.ids["old-3"]: 1}),
+    "is not healthy": lambda world: world.etcd.down.add(
+        next(world.ids[name] for name in OWN_NAMES if world.ids[name] != world.etcd.leader)
+    ),
+    "has joined": lambda world: world.etcd.members.append(
+        Member(7, "", ("http://10.9.0.7:2380",), is_learner=True)
+    ),
+    "has not finished": begin_stack_update,
+}
+
+
+@pytest.mark.parametrize("message", SURPRISES)
+def test_change_after_the_first_removal_stops_the_adoption(world: JoinedStack, message: str) -> None:
+    world.call_after_change("remove old-1", lambda: SURPRISES[message](world))
+    with pytest.raises((CommandError, Refused), match=message):
+        world.adopt()
+    assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]
+
+
+@pytest.mark.parametrize("name", OLD_MEMBERS)
+def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
+    world.call_after_change(f"remove {name}", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        world.adopt()
+    world.bucket.write_restart_lock_expiry(world.stack().prefix, world.clock.time() + 60)
+    world.adopt()
+    assert (world.list_member_names(), world.stack().settings.endpoints) == (OWN_NAMES, ())
+
+
+def test_function_removes_only_one_confirmed_member_for_a_request(world: JoinedStack) -> None:
+    with pytest.raises(InvalidRequest):
+        world.invoke({"action": REMOVE_ACTION})
+    with pytest.raises(Refused):
+        world.invoke({"action": REMOVE_ACTION, "members": [world.ids["etcd-1"]]})
+    for _ in range(2):
+        world.invoke({"action": REMOVE_ACTION, "members": [world.ids[name] for name in OLD_MEMBERS]})
+    assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]
