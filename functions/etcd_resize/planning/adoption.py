@@ -30,8 +30,9 @@ from etcd_resize.planning.rules import (
 )
 from etcd_resize.planning.safety import judge_removal
 
-_HEALTH_CHECK_METHODS = {"Range", "Put"}
-"""The methods that the stack's own health check calls on each member, at most once after each status request."""
+_REQUESTS_PER_HEALTH_CHECK = {"Range": 2, "Put": 1}
+"""The requests that the stack's own health check can send to a member after its status request: a test read, the
+search for paused Patroni clusters, and a test write."""
 
 
 def list_old_members(view: ClusterView, state: State) -> list[Member]:
@@ -96,7 +97,7 @@ def compute_client_traffic(
         return ClientTraffic(last.open_streams) if last.open_streams else None
     checks = max(last.status_requests - (earlier or first).status_requests, 0)
     requests = sum(
-        max(count - first.requests.get(method, 0) - (checks if method in _HEALTH_CHECK_METHODS else 0), 0)
+        max(count - first.requests.get(method, 0) - checks * _REQUESTS_PER_HEALTH_CHECK.get(method, 0), 0)
         for method, count in last.requests.items()
     )
     return ClientTraffic(last.open_streams, requests)
