@@ -293,6 +293,8 @@ class Node:
         self.write_configuration(self.settings, refused=",".join(replica.name for replica in replicas))
         self.send_signal(signal.SIGHUP)
         self.wait_for_query_result("select count(*) from pg_hba_file_rules where auth_method = 'reject'", "1")
+        # Patroni 3.0.2 can keep a replica that it has just lost as the synchronous one, which blocks every commit.
+        self.run_query("set synchronous_commit = local; alter role postgres set synchronous_commit = local")
         self.run_query("select pg_reload_conf()")
         for replica in replicas:
             self.wait_for_query_result(END_STREAM_SQL.format(replica.name), "0")
