@@ -152,6 +152,10 @@ def _extract_metric_health_and_s3_data_entries(files: FileContents) -> Interface
     lines = [f"metric functions {name}" for name in _find_in_files(r'\bMetric\(\s*"(\w+)"', modules)]
     lines += [f"object bucket {name}" for name in _find_in_files(r'\bf"\{\w+\}/(\w+(?:/|\.json))', modules)]
     for path, text in modules.items():
+        # Up to release 0.7, the report is a dictionary. In later releases, its keys are the fields of dataclasses.
+        if "\nclass ReportedMember" in text:
+            bodies = _find_class_bodies(text)
+            lines += [f"health functions {key}" for key in _find_in_files(r"(?m)^ {4}(\w+): ", bodies)]
         if re.search(r"\ndef (serialize_report|as_data)\(", text):
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
         if "/aws/" in path:

@@ -59,9 +59,11 @@ NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
         ("  NoLeaderAlarm:\n", "  NoLeaderAlarm:\n    Condition: Heals\n", {"alarm stack Watch/NoLeaderAlarm"}),
         ("FailedSteps-${Stack}", "Failed-${Stack}", {"log-metric stack FailedSteps-…"}),
         ('Metric("HasLeader"', 'Metric("Led"', {"metric functions HasLeader"}),
-        ('"snapshot_age"', '"age"', {"health functions snapshot_age"}),
+        ("    snapshot_age: ", "    age: ", {"health functions snapshot_age"}),
         ('/state.json"', '/now.json"', {"object bucket state.json"}),
-        ("    cluster_id: int = 0\n", "    cluster: int = 0\n", {"stored State cluster_id: int"}),
+        ("    cluster_id: int = 0\n", "    cluster: int = 0\n", {
+            "stored State cluster_id: int", "stored State checkpoint.cluster_id: int",
+            "stored HealthHistory cluster_id: int"}),
         ('    stack_id: str = ""\n', '    stack_id: str = ""\n    more: int\n', {"required State more"}),
         ('ca_rotation_pending="between"', 'ca_rotation_pending="rotating"', {"stored State between: bool"}),
         ("\nup:", "\nstart:", {"make target up"}),
