@@ -155,19 +155,6 @@ class World:
         """Start the machine of the member with this number again."""
         self.playground.restart(self.get_machine(number))
 
-    def make_leader(self, number: int) -> None:
-        """Transfer the leadership to the member with this number, and wait until that member is the leader."""
-        with self.connect() as client:
-            view = client.observe_cluster()
-            successor = view.find_member_by_name(f"{self.stack}-{number}")
-            if successor and view.leader and view.leader != successor:
-                client.move_leader(view.leader, successor)
-        wait_until(lambda: self._is_leader(number), f"{self.stack}-{number} is the leader")
-
-    def _is_leader(self, number: int) -> bool:
-        leader = self.read_cluster_view().leader
-        return leader is not None and leader.name == f"{self.stack}-{number}"
-
     # ---- Inspection ----
 
     @property

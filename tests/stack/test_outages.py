@@ -380,28 +380,6 @@ def test_repair_asks_before_it_restarts_members_that_may_be_working(night: OnCal
 
 
 @pytest.mark.long
-def test_shrink_rolls_back_if_only_the_leader_connects_the_remaining_members(night: OnCallSession) -> None:
-    world = night.world
-
-    def restart_followers() -> None:
-        for number in (1, 2):
-            world.restart(number)
-            world.wait_for_healthy_voters(3)
-
-    world.make_leader(3)
-    with world.inject_fault("machines", "night-1 deaf\nnight-2 deaf"):
-        restart_followers()
-    try:
-        with world.write_in_background_and_verify():
-            for command in ("restart night-3", "resize 2"):
-                assert "night-1 and night-2 cannot reach each other" in night.desk.run_commands(
-                    [f"! etcd-resize {command}"]
-                )
-    finally:
-        restart_followers()
-
-
-@pytest.mark.long
 def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCallSession) -> None:
     """This is a regression test: ``status`` used to suggest ``repair`` endlessly.
 

@@ -22,6 +22,7 @@ SMALL_DISK_BYTES = 200 * MIB
 LARGE_VALUE = "-" * 10**6
 MAX_LARGE_WRITES = 100
 STATUS_TIMEOUT_SECONDS = 60.0
+REFUSAL_TIMEOUT_SECONDS = 300.0
 
 
 def _wait_for_status(world: FaultWorld, *texts: str) -> str:
@@ -112,12 +113,23 @@ def check_one_way_partition_is_named(world: FaultWorld, _: ResponseMailbox) -> N
 
 
 def check_separated_followers_are_named(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Check that ``status`` names two followers that cannot reach each other, and that they cost no write."""
+    """Check that ``status`` names two followers that cannot reach each other, and that they cost no write.
+
+    Only the leader connects them, so it must be neither restarted nor removed.
+    """
     stack = world.stack
-    world.make_leader(1)
-    _restart_with_closed_peer_ports(world, 2, 3)
-    _wait_for_status(world, "something is wrong", f"{stack}-2 and {stack}-3 cannot reach each other")
-    _reopen_peer_ports(world, 2, 3)
+    cause = f"{stack}-1 and {stack}-2 cannot reach each other"
+    world.make_leader(3)
+    _restart_with_closed_peer_ports(world, 1, 2)
+    _wait_for_status(world, "something is wrong", cause)
+    for command in (("restart", f"{stack}-3"), ("resize", "2")):
+        result = world.playground.run_command(
+            "etcd-resize", *command, "--stack", stack, timeout=REFUSAL_TIMEOUT_SECONDS, check=False
+        )
+        world.expect(
+            result.returncode and cause in result.stdout, f"{command[0]} was not refused: {result.stdout}"
+        )
+    _reopen_peer_ports(world, 1, 2)
 
 
 def check_partition_without_quorum_needs_no_repair(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -177,7 +189,7 @@ FAULTS = (
         "a partition between two followers",
         "diagnosis",
         "the followers reach only the leader",
-        "status names both",
+        "status names both, and the leader is neither restarted nor removed",
         3,
         2,
         check_separated_followers_are_named,
