@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import chain, count
@@ -308,7 +308,7 @@ def _build_client_warning(
 
 
 def find_crl_delivery_problems(
-    clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
+    clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Collection[ManagedMember]
 ) -> Iterator[Problem]:
     """Yield problems if the latest certificate revocation list has not reached all members or the backup bucket.
 
@@ -331,6 +331,12 @@ def find_crl_delivery_problems(
             and not member.launch_settings["Release"]
         ]:
             remedy += f", and replace {', '.join(unversioned)}, which may be too old to receive the list"
+        foreign_addresses = {*clients.members_missing_crl} - {member.identity.address for member in managed}
+        if foreign := sorted(members[address] for address in foreign_addresses & members.keys()):
+            remedy += (
+                f". This stack has not launched {', '.join(foreign)}, which cannot receive the list unless another"
+                " stack has. Revoke the certificates there yourself"
+            )
         yield Problem(
             "revocation",
             text,

@@ -205,6 +205,7 @@ def test_foreign_member_is_reported_as_missing_crl() -> None:
     invoke_action(world, "add", "orders")
     assert "has not reached 10.9.9.9," in invoke_action(world, "revoke", "orders")["Unfinished"][0]
     assert any("has not reached 10.9.9.9," in text for text in collect_warnings(world))
+    assert "not launched 10.9.9.9, which" in invoke_action(world, "revoke", "orders")["Unfinished"][0]
 
 
 @pytest.mark.parametrize(
