@@ -48,9 +48,12 @@ CLEAN_EXIT_STATUSES = {
 }
 """The exit statuses after which Restart=on-failure does not restart etcd (see systemd.service(5))."""
 RELOCATED_PATH_PATTERN = re.compile(
-    r"(?<![\w./*])/(?:etc|var|run|data|mnt|srv|usr/lib|usr/local|usr/bin/etcd)(?![\w-])"
+    r"(?<![\w./*])/(?:etc|var|run|data|mnt|srv|usr/lib|usr/local|usr/bin/etcd|proc/stat)(?![\w-])"
 )
-"""The paths that are relocated into the machine's folder. All other paths refer to the host."""
+"""The paths that are relocated into the machine's folder. All other paths refer to the host.
+
+A machine has no /proc/stat, because the steal time of the host would make all of its machines look starved.
+"""
 SHELL_SAFE_PATH_PATTERN = re.compile(r"[A-Za-z0-9/._+-]+")
 """A path that scripts and units can use without quoting."""
 ETCD_BINARY_PATHS = (

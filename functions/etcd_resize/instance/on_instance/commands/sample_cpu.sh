@@ -11,4 +11,4 @@ MIN_WAIT_PERCENT=50
 
 pid=$(systemctl show -p MainPID "$UNIT")
 awk -v interval="$SLEEP_SECONDS" -v min_rounds="$MIN_ROUNDS" -v max_seconds="$MAX_SECONDS" \
-    -v min_percent="$MIN_WAIT_PERCENT" -f ./lib/sample_cpu.awk /proc/uptime /proc/stat "/proc/${pid#*=}"/task/*/schedstat
+    -v min_percent="$MIN_WAIT_PERCENT" -f ./lib/sample_cpu.awk /proc/uptime /proc/stat "/proc/${pid#*=}/task"/*/schedstat
