@@ -208,10 +208,8 @@ def _list_zones_offering_type(account: Account, instance_type: str) -> list[str]
 
     Local Zones, such as use1-bos1-az1, are excluded.
     """
-    offered = account.client("ec2").describe_instance_type_offerings(
-        LocationType="availability-zone-id", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
-    )["InstanceTypeOfferings"]
-    zones = sorted(offer["Location"] for offer in offered if offer["Location"].count("-") == 1)
+    offered = list_zones_offering_instance_type(account, instance_type, "availability-zone-id")
+    zones = [zone for zone in offered if zone.count("-") == 1]
     if not zones:
         raise CommandError(
             f"{account.region} has no {instance_type}: choose another InstanceType. For an Intel or AMD processor,"
@@ -220,9 +218,11 @@ def _list_zones_offering_type(account: Account, instance_type: str) -> list[str]
     return zones
 
 
-def list_zones_offering_instance_type(account: Account, instance_type: str) -> list[str]:
-    """List the availability zones that offer an instance type."""
+def list_zones_offering_instance_type(
+    account: Account, instance_type: str, location_type: str = "availability-zone"
+) -> list[str]:
+    """List the availability zones that offer an instance type. ``location_type`` selects their names or IDs."""
     offerings = account.client("ec2").describe_instance_type_offerings(
-        LocationType="availability-zone", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
+        LocationType=location_type, Filters=[{"Name": "instance-type", "Values": [instance_type]}]
     )["InstanceTypeOfferings"]
     return sorted(offering["Location"] for offering in offerings)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
+from etcd_resize.model.specs import MAX_QUOTA_BYTES
 from etcd_resize.planning.rules import find_volume_size_error
 
-MAX_QUOTA_BYTES = 8 * 1024**3
-"""The largest QuotaBackendBytes that the template accepts."""
 _SIZES_BY_MEMORY = ("nano", "micro", "small", "medium", "large", "xlarge", "2xlarge")
 """The instance sizes, each of which has twice the memory of the one before."""
 

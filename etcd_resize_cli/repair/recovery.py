@@ -267,9 +267,8 @@ class Recovery:
 
         Members in a zone that has failed are left for the user to move.
         """
-        if (
-            lost_members != "all"
-        ):  # After a failed growth, the stored state has members that the stack does not.
+        if lost_members != "all":
+            # After a failed growth, the stored state has members that the stack does not.
             wanted = list_stack_members(self._operations.stack.parameters)
             lost_members = ", ".join(name for name in wanted if name in lost_members.split(", "))
         if lost_members and (obstacle := self._operations.explain_blocked_replacement(lost_members)):

@@ -7,7 +7,7 @@ import argparse
 from etcd_resize_cli.access import etcd_users
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import get_cluster_stack
-from etcd_resize_cli.subcommands.options import add_credential_store_options
+from etcd_resize_cli.subcommands.options import add_credential_store_options, add_yes_option
 from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_parser_factory
 
 
@@ -33,9 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("enable-auth", "enable authentication, so that etcd refuses clients without a user"),
         ("disable-auth", "disable authentication; the users are kept"),
     ):
-        action(name, description).add_argument(
-            "--yes", action="store_true", help="do not ask for confirmation"
-        )
+        add_yes_option(action(name, description))
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.model.report import HealthReport, ReportedMember
-from etcd_resize.model.specs import ETCD_DEFAULTS
+from etcd_resize.model.specs import ETCD_DEFAULTS, MAX_QUOTA_BYTES
 from etcd_resize.planning.assessment import (
     Condition,
 )
@@ -77,7 +77,7 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
         yield replace(finding, actions=(action,), obstacle=find_obstacle(DEFRAGMENT, situation))
     elif not is_deadlocked and (history_finding := load.attribute_to_history(finding, situation)):
         yield history_finding
-    elif quota >= sizing.MAX_QUOTA_BYTES:
+    elif quota >= MAX_QUOTA_BYTES:
         text += ". The quota cannot be larger"
         yield replace(finding, text=text, remedy="first delete keys", actions=(DEFRAGMENT,))
     else:

@@ -16,6 +16,7 @@ from etcd_resize.model.report import (
     HealthReport,
 )
 from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
 from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure
 from etcd_resize_cli.cloud.stack_failures import StackFailure
@@ -24,8 +25,6 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type
 from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
 
-MIN_REDUNDANT_SIZE = 3
-"""A smaller cluster survives the loss of no member, whatever its zones are."""
 NO_CAPACITY_PATTERN = re.compile(
     r"sufficient \S+ capacity in the Availability Zone(?: you requested \((?P<zone>[\w-]+)\))?"
     rf"|{INSUFFICIENT_CAPACITY_CODE}"
@@ -270,7 +269,7 @@ def get_voter_zones(report: HealthReport, instances: Iterable[MemberInstance]) -
 
 def has_critical_zone(zones: Collection[str]) -> bool:
     """Return whether the voters could tolerate a failure, but one zone has too many of them."""
-    return len(zones) >= MIN_REDUNDANT_SIZE and bool(find_critical_zone(zones))
+    return len(zones) >= MIN_FAULT_TOLERANT_VOTERS and bool(find_critical_zone(zones))
 
 
 def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem | None:

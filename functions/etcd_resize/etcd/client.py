@@ -864,10 +864,10 @@ class EtcdClient:
             lambda voter: voter.client.maintenancestub.Alarm(request, CHANGE_TIMEOUT_SECONDS),
         )
 
-    def delete_key(self, key: str) -> None:
+    def delete_key(self, key: str | bytes) -> None:
         """Delete one etcd key, if it exists."""
-        request = etcdrpc.DeleteRangeRequest(key=key.encode())
-        self.call_kv_service(f"delete {key}", lambda stub: stub.DeleteRange(request, CHANGE_TIMEOUT_SECONDS))
+        request = etcdrpc.DeleteRangeRequest(key=key.encode() if isinstance(key, str) else key)
+        self.call_kv_service("delete a key", lambda stub: stub.DeleteRange(request, CHANGE_TIMEOUT_SECONDS))
 
     def publish(self, key: str, text: str) -> None:
         """Write ``text`` to the etcd key ``key``, so that the instances can read it."""

@@ -62,10 +62,7 @@ class EtcdKeyStore:
 
     def delete_key(self, key: bytes) -> None:
         """Delete a key if it exists."""
-        request = etcdrpc.DeleteRangeRequest(key=key)
-        self._etcd.call_kv_service(
-            "delete a key", lambda stub: stub.DeleteRange(request, CHANGE_TIMEOUT_SECONDS)
-        )
+        self._etcd.delete_key(key)
 
     def _read_pairs(self, **fields: object) -> Any:
         request = etcdrpc.RangeRequest(serializable=True, **fields)

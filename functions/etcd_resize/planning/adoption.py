@@ -18,17 +18,15 @@ from etcd_resize.model.plan import (
     WaitUntilStable,
 )
 from etcd_resize.model.records import State
-from etcd_resize.planning.assessment import assess_view
 from etcd_resize.planning.rules import (
     Progress,
     format_member_labels,
     plan_leadership_transfer,
     refuse_if_corrupt,
     wait_if_no_quorum,
+    wait_if_removal_unsafe,
     wait_if_unhealthy,
-    wait_if_unsafe,
 )
-from etcd_resize.planning.safety import judge_removal
 
 _REQUESTS_PER_HEALTH_CHECK = {"Range": 2, "Put": 1}
 """The requests that the stack's own health check can send to a member after its status request: a test read, the
@@ -49,11 +47,11 @@ def find_removal_blocker(view: ClusterView, state: State) -> Wait | Refuse | Non
         return Refuse("another cluster answers at the addresses of the stack's members", CHECK_STATUS_REMEDY)
     if not state.settled or state.deleting:
         return Refuse("a change of the stack's members has not finished", CHECK_STATUS_REMEDY)
-    assessment, old_members = assess_view(view), list_old_members(view, state)
+    old_members = list_old_members(view, state)
     return (
         wait_if_no_quorum(view)
         or refuse_if_corrupt(view)
-        or wait_if_unsafe(judge_removal(assessment, assessment.select(*old_members)))
+        or wait_if_removal_unsafe(view, *old_members)
         or wait_if_unhealthy([voter for voter in view.voters if voter not in old_members])
     )
 

@@ -40,7 +40,6 @@ from etcd_resize.model.specs import (
     InstanceStatus,
 )
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.assessment import assess_view
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
@@ -53,11 +52,8 @@ from etcd_resize.planning.rules import (
     refuse_if_wrong_peer_port,
     wait_if_learner_pending,
     wait_if_no_quorum,
+    wait_if_removal_unsafe,
     wait_if_unhealthy,
-    wait_if_unsafe,
-)
-from etcd_resize.planning.safety import (
-    judge_removal,
 )
 
 DEAD_MEMBER_SECONDS = 10.0
@@ -499,8 +495,7 @@ def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Membe
     etcd adds a member only if the connected voters would still be a quorum with one more voter. In a cluster of
     three voters, all three must be connected.
     """
-    assessment = assess_view(view)
-    if blocked := wait_if_unsafe(judge_removal(assessment, assessment.select(dead))):
+    if blocked := wait_if_removal_unsafe(view, dead):
         return (blocked,)
     if progress.waited_for != "dead" or progress.waited < DEAD_MEMBER_SECONDS:
         reason = f"{dead.label} is not healthy: if it stays so, it is removed before the others join"
@@ -616,12 +611,11 @@ def _plan_voter_removals(target: DesiredState, view: ClusterView, progress: Prog
                 "delete the stack instead",
             ),
         )
-    assessment = assess_view(view)
     if (
         blocked := wait_if_no_quorum(view)
         or refuse_if_corrupt(view)
         or _wait_if_staying_member_unhealthy(target, staying)
-        or wait_if_unsafe(judge_removal(assessment, assessment.select(*departing)))
+        or wait_if_removal_unsafe(view, *departing)
     ):
         return (blocked,)
     steps: list[Step] = []

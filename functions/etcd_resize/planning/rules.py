@@ -32,6 +32,7 @@ from etcd_resize.planning.safety import (
     Risk,
     Verdict,
     choose_successor,
+    judge_removal,
     judge_stop,
 )
 
@@ -306,6 +307,12 @@ def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Proble
 def wait_if_unsafe(verdict: Verdict) -> Wait | None:
     """Return a wait step if an action would cost the quorum."""
     return wait_until_safe(verdict.reason, verdict.remedy) if verdict.is_unsafe else None
+
+
+def wait_if_removal_unsafe(view: ClusterView, *members: Member) -> Wait | None:
+    """Return a wait step if removing these members one after the other would cost the quorum."""
+    assessment = assess_view(view)
+    return wait_if_unsafe(judge_removal(assessment, assessment.select(*members)))
 
 
 def wait_until_safe(reason: str, remedy: str = "") -> Wait:

@@ -12,13 +12,14 @@ from etcd_resize.errors import Missing, Problem, ProblemKind
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import StackDescription
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.specs import MAX_QUOTA_BYTES
 from etcd_resize.planning.replacement import find_self_update_problem
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.diagnosis.sizing import MAX_QUOTA_BYTES, find_instance_type_with_enough_memory
+from etcd_resize_cli.diagnosis.sizing import find_instance_type_with_enough_memory
 from tests.support.failure_scenarios import build_scenario_report
 from tests.support.situations import parse_situation
 
