@@ -12,6 +12,7 @@ from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from etcd_resize.model.report import HealthReport
 from etcd_resize.planning.assessment import (
     AssessedMember,
+    Quorum,
     assess_cluster,
     join_names,
 )
@@ -28,7 +29,7 @@ from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
 HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance."""
 RECONNECT_TIMEOUT_SECONDS = 15.0
-"""How long a restarted member may take to connect to all other members after it has become healthy."""
+"""How long the members may take to connect to a restarted member, or to notice that their leader is dead."""
 
 
 def restart_members(
@@ -39,9 +40,9 @@ def restart_members(
     ``user_data`` replaces the UserData of the instances. Raise CommandError if a restart is refused, if a member
     does not become healthy, or if revoked certificates still work afterwards.
     """
-    pending, reconnect_timeout, awaited = [*dict.fromkeys(names)], 0.0, list[AssessedMember]()
+    pending, has_restarted, awaited = [*dict.fromkeys(names)], False, list[AssessedMember]()
     while pending:
-        batch, report = _wait_for_next_batch(account, stack, pending, reconnect_timeout)
+        batch, report = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
         awaited += batch.members
         pending = [name for name in pending if all(member.name != name for member in batch.members)]
         console.print(
@@ -64,17 +65,18 @@ def restart_members(
             console.print(f"{label}: not seen healthy yet. A quorum may need the next member, too.")
         else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
-        reconnect_timeout = RECONNECT_TIMEOUT_SECONDS
+        has_restarted = True
     if report.select_problems("revocation"):
         _check_revocation_list_delivered(fetch_health_report(account, stack), console)
 
 
 def _wait_for_next_batch(
-    account: Account, stack: Stack, names: Sequence[str], timeout_seconds: float
+    account: Account, stack: Stack, names: Sequence[str], *, has_restarted: bool
 ) -> tuple[RestartBatch, HealthReport]:
     """Return the members that restart next, and the health report on which that decision is based.
 
-    Raise CommandError if the restart is refused. A refusal that may be transient is retried until the timeout.
+    Raise CommandError if the restart is refused. A refusal that may be transient is retried after a restart, and
+    while the quorum is unknown, because followers still name a dead leader until their election timeout.
     """
     assessment = assess_cluster(HealthReport())
 
@@ -90,9 +92,10 @@ def _wait_for_next_batch(
             if count > 1 and stack.is_changing:
                 raise CommandError(f"{name} is being replaced now: wait until that has finished")
         decision = plan_next_restart(assessment, names)
-        return isinstance(decision, RestartBatch) or not decision.may_be_transient
+        may_change = has_restarted or assessment.quorum == Quorum.UNKNOWN
+        return isinstance(decision, RestartBatch) or not (decision.may_be_transient and may_change)
 
-    poll_until(is_decision_final, timeout_seconds)
+    poll_until(is_decision_final, RECONNECT_TIMEOUT_SECONDS)
     decision = plan_next_restart(assessment, names)
     if isinstance(decision, RestartRefusal):
         raise CommandError(decision.reason)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from unittest.mock import Mock
 
@@ -15,7 +15,7 @@ from rich.console import Console
 
 from etcd_resize.model.health_history import PlannedRestarts
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import HealthReport
+from etcd_resize.model.report import HealthReport, MemberFigures
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.trends import select_recent_restarts
 from etcd_resize_cli.cloud.report_parser import parse_report
@@ -164,4 +164,23 @@ def test_the_health_check_learns_of_each_healthy_member_before_it_restarts(clust
 def test_a_user_without_access_to_the_bucket_can_restart(cluster: FakeCluster) -> None:
     cluster.may_write_bucket = False
     assert "counts towards UnstableMembersAlarm" in cluster.restart("etcd-1")
+    assert cluster.calls == ["restart etcd-1"]
+
+
+def test_restart_waits_until_the_survivor_has_noticed_that_its_leader_is_dead(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leaders = iter(["etcd-1"])
+
+    def fetch_report(*_: object) -> HealthReport:
+        report = cluster.build_report()
+        first, second, third = report.members
+        survivor = replace(second, healthy=report.has_quorum, reachable=True, follows=next(leaders, ""))
+        return replace(
+            report, members=(first, survivor, third), evidence={"etcd-3": MemberFigures(running=False)}
+        )
+
+    cluster.down, cluster.down_state = {"etcd-1", "etcd-3"}, "running"
+    monkeypatch.setattr(procedure, "fetch_health_report", fetch_report)
+    cluster.restart("etcd-1", tls="off")
     assert cluster.calls == ["restart etcd-1"]
