@@ -150,8 +150,6 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
         assert protection["DisableApiStop"]["Value"]
     world.wait_for_healthy_voters(3)
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
-    # The page shortens this line.
-    two_down = re.sub(r"(?m)^(etcd-1 is not healthy:) .*", r"\1 …", two_down)
     for page, printed in (("README.md", one_down), ("docs/operations.md", two_down)):
         assert normalize_status(read_code_samples(page, "text")[0]) == normalize_status(
             printed.replace("--stack etcd ", "")
