@@ -178,7 +178,8 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         check = playground.client("lambda").get_function_configuration(
             FunctionName=f"{stack_name}-etcd-check"
         )
-        assert check["MemorySize"] == 3008, "an existing stack keeps the memory of its snapshot check"
+        memory = 3008 if release.number < "0.7" else 512
+        assert check["MemorySize"] == memory, "an existing stack keeps the memory of its snapshot check"
         assert not [
             name for name in NON_DEFAULT_SETTINGS if name in playground.get_outputs(stack_name)["Outdated"]
         ]
