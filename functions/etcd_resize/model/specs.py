@@ -383,12 +383,13 @@ LAUNCH_SETTING_DEFAULTS = {**OPTIONAL_OPTION_DEFAULTS, "ClientCertAuth": "on", "
 """The defaults of all settings of new members that older templates and older records of members do not have."""
 ETCD_DEFAULTS = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
 """etcd's default values by property name. They apply to members that were created before these properties existed."""
-AGENT_VERSION = "0.7.0"
+AGENT_VERSION = "0.8.0"
 """The release that last changed the programs that run on the instances.
 
 Older instances start etcd even if its data was lost (before 0.4.0), do not limit its memory (before 0.5.0), cannot
-upload their data (before 0.6.0), or accept unsigned commands. A member keeps the programs that its instance was
-created with, so the output ``Outdated`` lists the members with older programs.
+upload their data (before 0.6.0), accept unsigned commands (before 0.7.0), or can lose their files in a power cut. A
+member keeps the programs that its instance was created with, so the output ``Outdated`` lists the members with older
+programs.
 """
 DEFAULT_ROOT_DEVICE = "/dev/xvda"
 """The root device of most images, including those of Debian, Flatcar and Fedora CoreOS, but not those of Ubuntu."""
