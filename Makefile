@@ -141,15 +141,23 @@ etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with t
 	@$(PY) -m scripts.tools.etcd_sums
 
 .PHONY: licences
-licences: .venv/stamp ## generate docs/licences.md: the licences of the packages in the layers
+licences: .venv/stamp ## generate docs/reference/licences.md: the licences of the packages in the layers
 	@$(PY) -m scripts.pages.licences
 
 .PHONY: parameters
-parameters: .venv/stamp ## generate docs/parameters.md from template.yaml
+parameters: .venv/stamp ## generate docs/reference/parameters.md from template.yaml
 	@$(PY) -m scripts.pages.parameters
 
+.PHONY: commands
+commands: .venv/stamp ## generate docs/reference/commands.md from the command's argument parser
+	@$(PY) -m scripts.pages.commands
+
+.PHONY: outputs
+outputs: .venv/stamp ## generate docs/reference/outputs.md from template.yaml
+	@$(PY) -m scripts.pages.outputs
+
 .PHONY: errors
-errors: .venv/stamp ## generate docs/errors.md: the advice for AWS's error messages
+errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's error messages
 	@$(PY) -m scripts.pages.errors
 
 .PHONY: role
@@ -157,7 +165,7 @@ role: .venv/stamp ## generate role.yaml: the permissions that CloudFormation and
 	@PYTHONPATH=functions $(PY) -m scripts.service_role
 
 .PHONY: costs
-costs: .venv/stamp ## generate docs/costs.md: the cost of running a cluster
+costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cluster
 	@$(PY) -m scripts.pages.costs
 
 # ---- tests and checks ----
@@ -266,14 +274,14 @@ restore-demo: tools ## destroy a cluster with 1,000,000 keys and restore it from
 
 .PHONY: picture
 picture: .venv/stamp ## copy the last demo's timeline into docs, for the README
-	@$(PY) -m playground.demo.page build/demo/result.json docs/demo.svg
+	@$(PY) -m playground.demo.page build/demo/result.json docs/images/demo.svg
 
 .PHONY: faults
 faults: tools ## inject every listed fault during resizes, and check the guarantees
 	@$(PY) -m playground.faults
 
 .PHONY: promises
-promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/promises.md; up to two hours
+promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/contributing/promises.md; up to two hours
 	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
@@ -282,7 +290,7 @@ bench: tools ## time adding members and restores, compared with plain scripts, a
 	@$(PY) -m bench
 
 .PHONY: bench-page
-bench-page: .venv/stamp ## write the figures of the last make bench into docs/bench.md
+bench-page: .venv/stamp ## write the figures of the last make bench into docs/contributing/benchmarks.md
 	@$(PY) -m bench.page
 
 .PHONY: bench-list

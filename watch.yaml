@@ -463,7 +463,7 @@ Resources:
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
 
-  # --- Alarms. docs/operations.md explains what each one means and what to do -----------------------------------------
+  # --- Alarms. docs/incidents/README.md explains what each one means and what to do -----------------------------------
   # CloudWatch charges for each metric that it receives. So the health report always sends HasLeader, but sends every other
   # metric only while its alarm has a reason to fire. Missing data means that all is well.
 
@@ -471,7 +471,8 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Properties:
       AlarmDescription: !Sub >-
-        Clients cannot write, because the cluster has no leader or does not answer.
+        Clients may be unable to write, because the cluster has no leader or does not answer.
+        Runbook: etcd-resize help docs/incidents/lost-quorum.md or etcd-resize help docs/incidents/unknown-quorum.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: HasLeader
@@ -490,6 +491,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A member does not answer. The next failure can cost the quorum.
+        Runbook: etcd-resize help docs/incidents/dead-member.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: MembersUnhealthy
@@ -508,6 +510,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A member keeps coming and going, or some members cannot reach each other.
+        Runbook: etcd-resize help docs/incidents/unstable-member.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: MembersUnstable
@@ -526,6 +529,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         For 30 minutes, the number of members has differed from ClusterSize.
+        Runbook: etcd-resize help docs/incidents/failed-deployment.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: MembersOff
@@ -544,6 +548,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         etcd has raised the alarm NOSPACE or CORRUPT, and refuses writes.
+        Runbook: etcd-resize help docs/incidents/database-full.md or etcd-resize help docs/incidents/corrupt-data.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: EtcdAlarms
@@ -562,6 +567,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A database has reached 80 % of its quota. At 100 %, clients cannot write.
+        Runbook: etcd-resize help docs/incidents/database-full.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: QuotaUsed
@@ -580,6 +586,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The disk of a member is filling up. When it is full, etcd stops.
+        Runbook: etcd-resize help docs/incidents/disk-full.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: DisksLow
@@ -599,6 +606,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The newest snapshot or its copy is older than twice the interval of SnapshotRate, or than SnapshotMaxAgeHours.
+        Runbook: etcd-resize help docs/incidents/failed-snapshot.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: SnapshotAgeUsed
@@ -618,6 +626,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The newest snapshot could not be restored, or the check has not run for 30 hours.
+        Runbook: etcd-resize help docs/incidents/failed-snapshot.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: SnapshotUnchecked
@@ -637,6 +646,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The stack cannot replace dead members automatically, for example after a failed update.
+        Runbook: etcd-resize help docs/incidents/failed-replacement.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: HealingOff
@@ -656,6 +666,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The stack could not replace the members with old images. It does not try the same image again.
+        Runbook: etcd-resize help docs/incidents/failed-replacement.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: RefreshFailed
@@ -674,6 +685,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A certificate expires within 30 days, and was not renewed.
+        Runbook: etcd-resize help docs/incidents/expiring-certificate.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: CertificateDays
@@ -693,6 +705,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The health check has not run for ten minutes, so most other alarms cannot fire.
+        Runbook: etcd-resize help docs/incidents/health-check.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: HasLeader
@@ -711,6 +724,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         The function that checks the health of the cluster fails.
+        Runbook: etcd-resize help docs/incidents/health-check.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: AWS/Lambda
       MetricName: Errors
@@ -729,6 +743,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A snapshot or a defragmentation has failed.
+        Runbook: etcd-resize help docs/incidents/failed-snapshot.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: AWS/Lambda
       MetricName: Errors
@@ -746,7 +761,8 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Properties:
       AlarmDescription: !Sub >-
-        The function that resizes the cluster has failed three times for the same event.
+        The provider function has failed, in a deployment or in the hourly renewal of certificates.
+        Runbook: etcd-resize help docs/incidents/failed-deployment.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: AWS/Lambda
       MetricName: AsyncEventsDropped
@@ -766,6 +782,7 @@ Resources:
     Properties:
       AlarmDescription: !Sub >-
         A resize was refused or has failed, and the stack rolls back.
+        Runbook: etcd-resize help docs/incidents/failed-deployment.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize
       MetricName: !Sub FailedSteps-${Stack}

@@ -1,4 +1,4 @@
-"""Write the results of the last ``make bench`` into ``docs/bench.md``: ``python -m bench.page``."""
+"""Write the results of the last ``make bench`` into ``docs/contributing/benchmarks.md``: ``python -m bench.page``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from bench.results import (
 )
 from playground.host import tools
 
-PAGE_FILE = tools.ROOT / "docs/bench.md"
+PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
 RESULT_FILE = tools.ROOT / "build/bench/result.json"
 GROWTH_TABLE_MARKER, END_MARKER = (
     "<!-- figures: written by make bench-page -->",
@@ -179,7 +179,7 @@ def replace_between_markers(
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Replace the tables in docs/bench.md for which a benchmark run has results, and keep the other tables."""
+    """Replace the tables on the page for which a benchmark run has results, and keep the other tables."""
     parser = argparse.ArgumentParser(prog="python -m bench.page", description=main.__doc__)
     parser.add_argument(
         "result", type=Path, nargs="?", default=RESULT_FILE, help="the result file of the run"

@@ -237,7 +237,7 @@ class Scenario:
 
     def __init__(self, playground: Playground, folder: Path) -> None:
         self.playground, self._bundle = playground, folder / "etcd-client"
-        self._world = World(playground, "etcd")  # Use the stack name from docs/clients.md.
+        self._world = World(playground, "etcd")  # Use the stack name from docs/guides/clients.md.
         self._version = playground.format_etcd_version_parameter(tools.SUPPORTED_ETCD_VERSIONS[0])
         self._world.resize(1, EtcdVersion=self._version, **PRODUCTION_PARAMETERS)
         self.download_client_bundle()
@@ -250,7 +250,7 @@ class Scenario:
 
     @property
     def etcd3_yaml(self) -> str:
-        """Return the ``etcd3`` section of Patroni's configuration from docs/clients.md, with the local bundle path."""
+        """Return the ``etcd3`` section of Patroni's configuration from the manual, with the local bundle path."""
         return BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, str(self._bundle))
 
     def invoke_maintenance(self, action: str, **event: str) -> None:

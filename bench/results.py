@@ -27,7 +27,7 @@ def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> 
     """Summarize how long adding members took with a stack update and with a bare script, for each amount of data.
 
     The key ``growths`` holds the medians of both methods, and ``measured`` holds the raw measurements. The summary
-    is used for ``result.json`` and docs/bench.md.
+    is used for ``result.json`` and docs/contributing/benchmarks.md.
     """
     amounts = dict.fromkeys(growth["megabytes"] for growth in measurements)
     return {

@@ -23,6 +23,8 @@ from botocore.exceptions import (
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
 from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.subcommands.help import print_topic
 from etcd_resize_cli.subcommands.parsers import (
     SubcommandParser,
     SuggestingParser,
@@ -120,17 +122,21 @@ def build_parser() -> argparse.ArgumentParser:
     command("logs", "print the etcd log of a member, or the log of a function of the stack")
     command("connect", "download the client's certificate, and print the variables for etcdctl")
     command("restart", "stop and start the instances of members; their data stays")
-    command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
+    command(
+        "repair",
+        "repair the quorum, deleted resources, a failed rollback, and other problems that status reports",
+    )
     command("snapshot", "take a snapshot")
     command("restore", "restore a snapshot or some of its keys, or create a new stack from it")
     command("client", "give each application its own certificate")
-    command("user", "give each database its own user in etcd")
+    command("user", "give each application its own user in etcd")
     command("defragment", "defragment the database of each member")
     command("delete", "delete the cluster; its snapshots stay")
     command("vpc", "print the parameters of a VPC for a new cluster")
     command("terraform", "upload the release, and print the stack's configuration for Terraform")
     command("role", "create or update the account's service role, with which CloudFormation changes stacks")
     command("user-data", "print the UserData that an instance would get; this works offline")
+    command("help", "print a page of the manual, or list the topics; this works offline")
     return root_parser
 
 
@@ -154,6 +160,8 @@ def main(argv: list[str] | None = None) -> int:
     status: object = 1
     try:
         arguments = _parse_arguments(command_line or ["--help"])
+        if arguments.command == "help":
+            return (status := print_topic(arguments.topic))
         return (status := _run_command_and_report_errors(arguments, command_line))
     except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
         return 1
@@ -211,6 +219,8 @@ def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: 
         options = format_global_options(arguments)
         if "etcd-resize " in text and "--stack" not in text and options not in text:
             print(f"Add {options} to this command, too.", file=sys.stderr)
+        for hint in format_reading_hints(text):
+            print(hint, file=sys.stderr)
         return 1
     return status
 

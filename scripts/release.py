@@ -39,6 +39,8 @@ LOCATION_PLACEHOLDER = "RELEASE"
 """The placeholder in the templates and in upload.sh for the location of the release in the bucket."""
 WHEEL_RELEASE_FOLDER = "etcd_resize_cli/release/"
 """The folder of the release in the wheel."""
+WHEEL_MANUAL_FOLDER = "etcd_resize_cli/pages/"
+"""The folder in the wheel with the pages that ``etcd-resize help`` prints."""
 WHEEL_CHECKSUM_FILE = "etcd_resize_cli/build.txt"
 """The file in the wheel that holds the checksum of its sources."""
 SOURCE_GLOBS = (
@@ -203,7 +205,8 @@ def render_release_notes(checkout: Path = ROOT) -> str:
     return (
         f"# etcd-resize {read_version(checkout)}\n\n"
         "To create or to update a cluster with the command `etcd-resize`, install the wheel in this folder:\n"
-        "`pip install ./etcd_resize-*.whl`, then `etcd-resize deploy ClusterSize=3`.\n\n"
+        "`pip install ./etcd_resize-*.whl`, then `etcd-resize deploy ClusterSize=3`.\n"
+        "`etcd-resize help` prints the manual, and accepts the paths of the links below.\n\n"
         "For the AWS console or your own template, type `sh upload.sh BUCKET` in this folder, with the name of a\n"
         "bucket of yours. It copies the release into the bucket, and says what to do next.\n"
         f"{changes.get(read_version(checkout), '')}"

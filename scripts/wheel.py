@@ -1,4 +1,4 @@
-"""Add the release's templates, functions and layers to the wheel. hatchling calls this build hook.
+"""Add the release's templates, functions and layers, and the manual, to the wheel. hatchling calls this build hook.
 
 The wheel of an editable install contains no release, because it uses the checkout.
 """
@@ -22,7 +22,8 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
             sys.exit("etcd-resize needs Python 3.11 or newer")
         if version == "editable":
             return
-        sys.path.insert(0, self.root)
+        sys.path[:0] = [self.root, str(Path(self.root, "functions"))]
+        from etcd_resize_cli.manual import load_manual  # noqa: PLC0415 - it needs the extended sys.path
         from layers.build import BuildError  # noqa: PLC0415 - importable only after sys.path is extended
         from scripts import release  # noqa: PLC0415 - importable only after sys.path is extended
 
@@ -37,6 +38,7 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         build_data["force_include"] |= {
             str(checksum): release.WHEEL_CHECKSUM_FILE,
             str(release_folder): release.WHEEL_RELEASE_FOLDER,
+            **{path: f"{release.WHEEL_MANUAL_FOLDER}{path}" for path in load_manual().pages},
         }
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:  # noqa: ARG002 - hatchling's

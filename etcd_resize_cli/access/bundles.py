@@ -18,7 +18,7 @@ from etcd_resize_cli.errors import CommandError
 
 BUNDLE_FILE_NAMES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
 DEFAULT_INSTALL_PATH = Path("/etc/etcd-client")
-"""The folder in which docs/clients.md tells users to install the certificates."""
+"""The folder in which docs/guides/clients.md tells users to install the certificates."""
 
 KeyCheck = Callable[[Mapping[str, str]], str]
 """A check of stored files that returns whose private key they contain, or an empty string if it may be replaced."""

@@ -1,4 +1,4 @@
-"""Implement ``etcd-resize user``, which manages the etcd users of the databases that share a cluster.
+"""Implement ``etcd-resize user``, which manages the etcd users of the applications that share a cluster.
 
 The maintenance function makes the changes in etcd.
 """
@@ -27,7 +27,8 @@ AUTH_DISABLED_NOTICE = (
 )
 OLD_PATRONI_WARNING = (
     "If Patroni uses this cluster, first upgrade it to 3.3.9, 4.0.8, 4.1.1 or a later release of its series. Older"
-    " releases demote their primaries when authentication is enabled (docs/patroni.md#old-patroni-and-authentication)."
+    " releases demote their primaries when authentication is enabled"
+    " (see etcd-resize help docs/guides/patroni.md#old-patroni-and-authentication)."
 )
 
 
@@ -148,7 +149,7 @@ def _print_users(account: Account, stack: Stack) -> None:
 def _format_unreadable_prefixes_warning(response: Mapping[str, Any]) -> str:
     """Return a warning about prefixes that no user can read, or an empty string if there are none.
 
-    Such a prefix may belong to a database for which a user has not been added yet.
+    Such a prefix may belong to an application for which a user has not been added yet.
     """
     return f"No user can read the keys under {', '.join(response['Unowned'])}." if response["Unowned"] else ""
 

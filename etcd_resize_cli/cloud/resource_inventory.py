@@ -342,7 +342,8 @@ def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damag
     """
     remedy = (
         "move to a new stack while the members work. Stop your applications, log in to an instance as"
-        " docs/lost-quorum.md says, run etcdctl snapshot save last.db as root, and copy this file into a bucket. Then"
+        " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root,"
+        " and copy this file into a bucket. Then"
         f" run etcd-resize restore with it and --stack {stack.name}-2"
     )
     text = f"{resource} is deleted for good, so no member can join, and no snapshot is taken"

@@ -113,7 +113,7 @@ def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) ->
         raise CommandError(
             f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the"
             " stack of these members, or run etcdctl member remove for each of them. To leave the cluster to them"
-            " instead, see docs/migrating.md#move-a-cluster-out-of-a-stack"
+            " instead, see docs/guides/migrating.md#move-a-cluster-out-of-a-stack"
         )
     if obstacle:
         raise CommandError(

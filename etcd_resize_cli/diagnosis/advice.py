@@ -42,5 +42,5 @@ def _contains_pattern(line: str, pattern: str) -> bool:
 def _format_link_as_text(link: re.Match[str]) -> str:
     """Format a Markdown link as its label, followed by its target in parentheses."""
     label, target = link.groups()
-    path = target if "://" in target else posixpath.normpath(f"docs/{target}")
+    path = target if "://" in target else posixpath.normpath(f"docs/reference/{target}")
     return f"{label} ({path})" if target else str(label)

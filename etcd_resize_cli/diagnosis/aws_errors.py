@@ -1,6 +1,6 @@
 """List the error messages of AWS for which the command has advice.
 
-docs/errors.md is generated from this table. Run ``make errors`` after changing it.
+docs/reference/errors.md is generated from this table. Run ``make errors`` after changing it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class Advice:
     patterns: tuple[str, ...]
     """The texts to search for in an error message. In a pattern, … matches any text."""
     remedy: str
-    """What the user should do. It may contain Markdown: code spans, bold text, and links relative to ``docs/``."""
+    """What the user should do. It may contain Markdown: code spans, bold text, and links relative to the page."""
     command: str = ""
     """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
 
@@ -73,7 +73,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Member must have length less than or equal to 64",),
-        "The name of the stack can have 52 characters, or 33 if [your own template](../examples/README.md) nests"
+        "The name of the stack can have 52 characters, or 33 if [your own template](../../examples/README.md) nests"
         " this stack. Delete the stack, and choose a shorter name.",
     ),
     Advice(
@@ -133,7 +133,7 @@ AWS_ERROR_ADVICE = (
             "does not exist or is not attachable",
             "is in DELETE_… state and can not be updated",
         ),
-        "Somebody has deleted [a part of the stack](operations.md#deleted-parts). Run `etcd-resize repair`.",
+        "Somebody has deleted [a part of the stack](../incidents/deleted-resources.md). Run `etcd-resize repair`.",
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
@@ -195,7 +195,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Update of resource type is not permitted",),
-        "You deployed another template over a stack. For a stack of an [example](../examples/README.md), build"
+        "You deployed another template over a stack. For a stack of an [example](../../examples/README.md), build"
         " that example, then add `--config-env example` to `sam deploy`. For any other stack, run `make build`,"
         " then `sam deploy` without this option.",
     ),

@@ -103,7 +103,7 @@ def _require_member_log_support(stack: Stack) -> None:
     if MEMBER_LOGS_OUTPUT not in stack.outputs:
         raise CommandError(
             "this stack runs an earlier release, which cannot fetch the logs of members: log in to the instance"
-            " (docs/lost-quorum.md#log-in-to-an-instance). For the future, run etcd-resize deploy, and then"
+            " (docs/incidents/manual-repair.md#log-in-to-an-instance). For the future, run etcd-resize deploy, and then"
             " etcd-resize replace --all"
         )
 

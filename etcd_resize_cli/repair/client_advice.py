@@ -1,6 +1,6 @@
 """Build the texts that say what etcd's clients need before and after a restore or repair.
 
-docs/patroni.md and docs/operations.md give the same advice. This module does no I/O.
+docs/incidents/after-recovery.md gives the same advice. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from etcd_resize.model.recovery_preview import LeaseSummary
 
 MAX_NAMES_SHOWN = 20
 """The maximum number of prefixes or users that a text lists. Patroni's scopes are always listed in full."""
-PATRONI_PAGE = "docs/patroni.md#restore-a-snapshot"
-SAFE_ORDER_PAGE = "docs/patroni.md#the-safe-order"
+PATRONI_PAGE = "docs/incidents/patroni-recovery.md"
+SAFE_ORDER_PAGE = "docs/incidents/patroni-recovery.md#the-safe-order"
 INTERRUPTED_RECOVERY_NOTICE = (
     "If the interrupted command has replaced the data, restart every client that logs in with a password, except"
-    f" Patroni. Do not restart or resume Patroni before you have read {PATRONI_PAGE}"
+    f" Patroni. Do not restart or resume Patroni before you have read etcd-resize help {PATRONI_PAGE}"
 )
 _COMPARE_NODES_STEP = """\
 Run pg_controldata on every node, and choose one node. The first difference decides:
@@ -26,7 +26,7 @@ Run pg_controldata on every node, and choose one node. The first difference deci
        d. the highest "Latest checkpoint location"
      Do not continue if a node cannot be read, if the highest timeline has two primaries, or if another node has a \
 later "Time of latest checkpoint" than the chosen one. First find out which node accepted the last writes: see \
-docs/patroni.md#missing-or-conflicting-evidence"""
+docs/incidents/patroni-recovery.md#missing-or-conflicting-evidence"""
 _START_OTHER_NODES_STEP = (
     "Only when patronictl list shows the chosen node as Leader, start Patroni on the other nodes."
 )
@@ -110,7 +110,7 @@ def _describe_resume_steps(summary: LeaseSummary) -> Iterator[str]:
         yield f"These were already paused before: {format_names(summary.previously_paused_prefixes)}."
     yield (
         "Do not start or restart a node in any other way, because a former primary can take over, and rows are then"
-        f" lost. Scripts need the same steps. See {PATRONI_PAGE}"
+        f" lost. Scripts need the same steps. See etcd-resize help {PATRONI_PAGE}"
     )
 
 
@@ -124,7 +124,7 @@ def _describe_safe_order(stop_step: str, prefixes: Sequence[str]) -> Iterator[st
         "Start Patroni on the chosen node only.",
         _START_OTHER_NODES_STEP,
     )
-    yield f"Keep Patroni from starting on a node that boots in the meantime. See {SAFE_ORDER_PAGE}"
+    yield f"Keep Patroni from starting on a node that boots in the meantime. See etcd-resize help {SAFE_ORDER_PAGE}"
 
 
 def _number_steps(*steps: str) -> Iterator[str]:

@@ -93,7 +93,8 @@ class ClusterConnection:
             return Credentials(*local_bundle)
         raise CommandError(
             "the bucket has no certificate that the members accept. Log in to the instance of a member, as"
-            " docs/lost-quorum.md says, run etcdctl snapshot save last.db as root, and copy this file into a bucket"
+            " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root,"
+            " and copy this file into a bucket"
         )
 
     def take_snapshot(self) -> None:

@@ -156,7 +156,7 @@ class StackOperations:
                 f"cannot read the snapshot {uri}: {error.response['Error'].get('Message')}. List all with etcd-resize"
                 " snapshot --list"
             ) from error
-        return f"  {head['LastModified'].astimezone():%Y-%m-%d %H:%M:%S}  {uri}"
+        return f"  {head['LastModified'].astimezone():%Y-%m-%d %H:%M:%S%z}  {uri}"
 
     def copy_snapshot_for_restore(self, uri: str) -> str:
         """Copy a snapshot to the cluster's ``restore/`` prefix, and return the URI of the copy.

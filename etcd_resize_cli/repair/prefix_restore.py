@@ -128,7 +128,7 @@ class PrefixRestoreRun:
         except ClientError as error:
             raise CommandError(
                 f"cannot prove your access to the cluster's keys with the bucket {self._bucket}:"
-                f" {error.response['Error'].get('Message')}. See docs/security.md#restoring-a-prefix"
+                f" {error.response['Error'].get('Message')}. See docs/reference/permissions.md"
             ) from error
         return hashlib.sha256(secret).hexdigest()
 

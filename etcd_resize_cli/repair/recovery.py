@@ -76,7 +76,7 @@ class Recovery:
         if AUTOMATIC_REPLACEMENT_PARAMETER not in operations.stack.parameters:
             raise CommandError(
                 f"release 0.4 or older has deployed the stack {operations.stack.name}: bring the cluster back as"
-                " docs/lost-quorum.md says, then run etcd-resize deploy"
+                " docs/incidents/manual-repair.md says, then run etcd-resize deploy"
             )
         self._operations, self._console, self._name = operations, operations.console, operations.stack.name
         self._run_id, self._leases, self._give_up = uuid4().hex, leases, sorted(give_up)

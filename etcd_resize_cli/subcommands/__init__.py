@@ -1,7 +1,8 @@
 """Define the subcommands of ``etcd-resize``, each in the module of its name.
 
 A module has a function ``run``, which takes the account, the stack name and the parsed arguments, and returns the
-exit status. If the subcommand has arguments of its own, the module also has a function ``add_arguments``.
+exit status. If the subcommand has arguments of its own, the module also has a function ``add_arguments``. Only
+``help`` has no ``run``, because it needs no account.
 
 The modules load boto3, which is slow. Only the chosen one is imported, so ``etcd-resize --help`` does not wait.
 """

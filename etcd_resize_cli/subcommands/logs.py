@@ -14,14 +14,16 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.formatting import escape_control_characters
 
 FUNCTION_DESCRIPTIONS = {
-    "resize": "changes the cluster",
-    "inside": "calls the members, in the VPC",
+    "provider": "changes the cluster",
+    "proxy": "calls the members, in the VPC",
     "health": "checks the cluster every minute",
-    "upkeep": "takes snapshots, and defragments",
+    "maintenance": "takes snapshots, and defragments",
     "check": "restores the newest snapshot every day",
-    "net": "sets up names, addresses and the S3 endpoint",
+    "network": "sets up names, addresses and the S3 endpoint",
 }
-"""The purpose of each Lambda function of a stack, by short name. The name in AWS is ``<stack>-etcd-<short name>``."""
+"""The purpose of each Lambda function of a stack, by its name in the manual."""
+PHYSICAL_NAME_SUFFIXES = {"provider": "resize", "proxy": "inside", "maintenance": "upkeep", "network": "net"}
+"""The end of ``<stack>-etcd-<suffix>``, where it differs from the function's name. The command accepts both."""
 MEMBER_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]*-[0-9]+")
 
 
@@ -31,10 +33,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "source",
         nargs="?",
-        default="resize",
+        default="provider",
         type=_parse_log_source,
         metavar="MEMBER|FUNCTION",
-        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}",
+        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}."
+        f" The older names {', '.join(PHYSICAL_NAME_SUFFIXES.values())} work, too",
     )
     parser.add_argument(
         "--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)"
@@ -64,9 +67,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
 
 def _parse_log_source(text: str) -> str:
-    """Return the text if it names a function or has the form of a member's name, and otherwise raise an error."""
-    if text in FUNCTION_DESCRIPTIONS or MEMBER_NAME_PATTERN.fullmatch(text):
-        return text
+    """Return the name of a member, or the suffix of a function's physical name. Raise an error for any other text."""
+    if text in {*FUNCTION_DESCRIPTIONS, *PHYSICAL_NAME_SUFFIXES.values()} or MEMBER_NAME_PATTERN.fullmatch(
+        text
+    ):
+        return PHYSICAL_NAME_SUFFIXES.get(text, text)
     if close_matches := get_close_matches(text, FUNCTION_DESCRIPTIONS, n=1):
         raise argparse.ArgumentTypeError(f"there is no {text}: do you mean {close_matches[0]}?")
     raise argparse.ArgumentTypeError(

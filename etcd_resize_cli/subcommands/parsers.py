@@ -29,13 +29,17 @@ class SubcommandParser(SuggestingParser):
         super().__init__(**options)
         self._pending_module_name = module_name
 
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Add the subcommand's arguments on the first call, and parse the command line."""
+    def load_arguments(self) -> None:
+        """Import the subcommand's module and add its arguments, unless that has been done."""
         if self._pending_module_name:
             module = load_subcommand(self._pending_module_name)
             self._pending_module_name = ""
             if hasattr(module, "add_arguments"):
                 module.add_arguments(self)
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Load the subcommand's arguments, and parse the command line."""
+        self.load_arguments()
         return super().parse_known_args(args, namespace)
 
 

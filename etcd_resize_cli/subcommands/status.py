@@ -33,6 +33,7 @@ from etcd_resize_cli.diagnosis.json_status import build_status_document
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.manual import format_reading_hints
 
 WAIT_INTERVAL_SECONDS = 5.0
 MAX_WAIT_SECONDS = 86400
@@ -153,7 +154,7 @@ def print_problems_and_advice(
     """
     problems = diagnose_problems(dataclasses.replace(situation, options=format_global_options(arguments)))
     for problem in problems:
-        print(f"\n{problem}")
+        print(f"\n{problem}", *format_reading_hints(str(problem)), sep="\n")
     if failed_attempt := CommandHistory(
         config_folder.get_config_folder(account, name)
     ).record_problems_and_describe_failed_fix(problems):

@@ -10,6 +10,7 @@ from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.manual import format_reading_hints
 
 
 def run(account: Account, name: str, _: argparse.Namespace) -> int:
@@ -24,7 +25,8 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
         and has_operation_after_failures(client, name, failures)
     ):
         print("A later change has succeeded, so this failure is resolved:")
-    print(failure_report.format_failures(failures) or "Nothing has failed.")
+    report = failure_report.format_failures(failures) or "Nothing has failed."
+    print(report, *format_reading_hints(report), sep="\n")
     if not stack.was_created and (
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):

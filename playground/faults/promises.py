@@ -1,4 +1,4 @@
-"""Write the promises and their test results into ``docs/promises.md``: ``python -m playground.faults.promises``.
+"""Write the promises and their test results into their page: ``python -m playground.faults.promises``.
 
 Pass the results of one or more runs, which together must cover all faults for each etcd version. The program
 replaces the text between the two markers on that page, so that no number is typed by hand.
@@ -17,7 +17,7 @@ from typing import Any
 from playground.faults import registry
 from playground.host import tools
 
-PAGE_PATH = tools.ROOT / "docs/promises.md"
+PAGE_PATH = tools.ROOT / "docs/contributing/promises.md"
 BEGIN_MARKER, END_MARKER = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"
 
 
@@ -172,7 +172,7 @@ def select_fault_names_for_promise(promise: Promise, names: Sequence[str]) -> li
 
 
 def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
-    """Return the Markdown lines that report the fault scenarios' results in ``docs/promises.md``.
+    """Return the Markdown lines that report the fault scenarios' results in ``docs/contributing/promises.md``.
 
     The section has a summary line for each etcd version, and a table with a row for each guarantee. It includes its
     start and end markers.
@@ -252,7 +252,7 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Write the results of the fault scenarios into ``docs/promises.md``, or return 1 if any result is missing."""
+    """Write the results of the fault scenarios into the page, or return 1 if any result is missing."""
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
     files = parser.parse_args(arguments).results

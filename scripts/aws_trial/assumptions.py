@@ -633,7 +633,7 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
     "The cost: check the bill after a day.",
-    "Whether the stack replaces a dead member: set HealAfterMinutes (docs/production.md), and terminate an instance.",
+    "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
 )
 
 

@@ -679,7 +679,8 @@ class Trial(StackReader):
                 self._wait_for_stack_operation(stack)  # An interrupted operation may still be running.
                 if (status := self._delete_stack(stack)) != "DELETE_COMPLETE":
                     self._echo(
-                        f"The stack {stack} is in {status}. {self.get_failure_reason(stack)} See docs/operations.md."
+                        f"The stack {stack} is in {status}. {self.get_failure_reason(stack)}"
+                        " See docs/incidents/failed-deletion.md."
                     )
             self.facts.events = self._collect_stack_events_recursively(*created)
             stack_buckets = {

@@ -1,4 +1,4 @@
-"""Generate docs/costs.md, which lists the monthly costs of a cluster with the template's defaults.
+"""Generate docs/reference/costs.md, which lists the monthly costs of a cluster with the template's defaults.
 
 .venv/bin/python -m scripts.pages.costs
 """
@@ -13,7 +13,7 @@ from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
-PAGE_FILE = ROOT / "docs/costs.md"
+PAGE_FILE = ROOT / "docs/reference/costs.md"
 CLUSTER_SIZES = (3, 7)
 
 PAGE_HEADER = """\
@@ -22,13 +22,14 @@ PAGE_HEADER = """\
 This page estimates what a cluster with the default parameters costs per month. It uses AWS's list prices for
 us-east-1 without the free tier, and assumes a database of 1 GB. `make costs` calculates the figures from the templates.
 
-To see what a change to your own cluster would cost, [preview it with `--dry-run`](resizing.md#preview-a-change).
+To see what a change to your own cluster would cost,
+[preview it with `--dry-run`](../guides/resizing.md#preview-a-change).
 """
 EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
 an expired snapshot as an older object version. The cost of storing and uploading them grows with the size of the
-database, and with their frequency. [Design](design.md#the-lambda-functions) describes the Lambda functions.
+database, and with their frequency.
 
 ## What is not included
 
@@ -67,7 +68,7 @@ def estimate_costs(size: int, **parameters: str) -> list[costs.CostItem]:
 
 
 def render_page() -> str:
-    """Return the Markdown text of docs/costs.md."""
+    """Return the Markdown text of docs/reference/costs.md."""
     default_costs = [estimate_costs(size) for size in CLUSTER_SIZES]
     extra_costs = [
         [row for row in estimate_costs(size, CloudWatchMetrics="all") if row not in rows_of_default]

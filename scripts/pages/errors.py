@@ -1,4 +1,4 @@
-"""Generate docs/errors.md from the command's table of advice for AWS error messages.
+"""Generate docs/reference/errors.md from the command's table of advice for AWS error messages.
 
 Run ``make errors``.
 """
@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE, Advice
 from playground.host.tools import ROOT
 
-PAGE_FILE = ROOT / "docs/errors.md"
+PAGE_FILE = ROOT / "docs/reference/errors.md"
 INTRODUCTION = """\
 # Error messages
 
 This page explains the error messages that AWS can return when you create, update or delete a stack.
 
-After a [failed deployment](operations.md#failed-deployment), run `etcd-resize why`, which prints the reason for the \
+After a [failed deployment](../incidents/failed-deployment.md), run `etcd-resize why`, which prints the reason for the \
 failure and what to do about it. If the
 message comes from the stack's own Lambda functions, it already contains the remedy. If it comes from AWS, `why` adds \
 the advice from
@@ -69,7 +69,7 @@ def format_advice_row(advice: Advice) -> str:
 
 
 def main() -> None:
-    """Write docs/errors.md."""
+    """Write docs/reference/errors.md."""
     PAGE_FILE.write_text(render_page(), encoding="utf-8")
 
 

@@ -1,4 +1,4 @@
-"""Generate docs/licences.md, which lists the packages in the Lambda layers and their licences.
+"""Generate docs/reference/licences.md, which lists the packages in the Lambda layers and their licences.
 
     python -m scripts.pages.licences
 
@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LOCK_FILES = (ROOT / "layers/requirements.txt", ROOT / "layers/certificates.txt")
-PAGE_FILE = ROOT / "docs/licences.md"
+PAGE_FILE = ROOT / "docs/reference/licences.md"
 SPDX_NAMES = {
     "3-Clause BSD License": "BSD-3-Clause",
     "Apache Software License 2.0": "Apache-2.0",

@@ -1,4 +1,4 @@
-"""Generate docs/parameters.md from the descriptions in template.yaml, grouped as in the CloudFormation console.
+"""Generate docs/reference/parameters.md from template.yaml, grouped as in the CloudFormation console.
 
 Run ``.venv/bin/python -m scripts.pages.parameters``.
 """
@@ -14,27 +14,27 @@ import yaml
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
-PAGE_FILE, TEMPLATE_FILE = ROOT / "docs/parameters.md", ROOT / "template.yaml"
+PAGE_FILE, TEMPLATE_FILE = ROOT / "docs/reference/parameters.md", ROOT / "template.yaml"
 DOCUMENTATION_LINKS = {
-    "AlarmTopicArn": "operations.md#alarms",
-    "BaseUserData": "dialects/user-data.md",
+    "AlarmTopicArn": "../incidents/README.md#alarms",
+    "BaseUserData": "../guides/user-data.md",
     "CloudWatchMetrics": "costs.md",
-    "Dialect": "dialects/cloud-init.md",
-    "Domain": "design.md#names",
-    "EtcdUser": "etcd-auth.md",
-    "EtcdVersion": "replacing.md#upgrade-etcd",
-    "ClientCertAuth": "existing-cluster.md#with-authentication",
+    "Dialect": "cloud-init.md",
+    "Domain": "../guides/clients.md#dns-names",
+    "EtcdUser": "../guides/etcd-auth.md",
+    "EtcdVersion": "../guides/replacing.md#upgrade-etcd",
+    "ClientCertAuth": "../guides/existing-cluster.md#with-authentication",
     "EtcdOptions": "etcd-options.md",
-    "ExistingEndpoints": "existing-cluster.md",
-    "ExistingTlsBucketKey": "existing-cluster.md#with-tls",
-    "HealAfterMinutes": "production.md#replace-dead-members-automatically",
-    "Members": "replacing.md",
-    "RefreshDays": "replacing.md#replace-members-automatically",
-    "RestoreLeases": "operations.md#leases",
-    "RestoreFrom": "operations.md#a-new-stack-from-a-snapshot",
-    "SnapshotCopyBucket": "lost-region.md",
-    "Tls": "tls.md",
-    "TlsAuthorities": "tls.md#change-the-certificate-authority",
+    "ExistingEndpoints": "../guides/existing-cluster.md",
+    "ExistingTlsBucketKey": "../guides/existing-cluster.md#with-tls",
+    "HealAfterMinutes": "../guides/replacing.md#replace-dead-members-automatically",
+    "Members": "../guides/replacing.md",
+    "RefreshDays": "../guides/replacing.md#replace-members-automatically",
+    "RestoreLeases": "../incidents/after-recovery.md#leases",
+    "RestoreFrom": "../guides/snapshots.md#a-new-stack-from-a-snapshot",
+    "SnapshotCopyBucket": "../guides/snapshots.md#copy-snapshots-to-another-region",
+    "Tls": "../guides/tls.md",
+    "TlsAuthorities": "../guides/tls.md#change-the-certificate-authority",
 }
 """The page that explains each parameter in more detail."""
 PAGE_HEADER = """\
@@ -49,12 +49,10 @@ You can also use `sam deploy --parameter-overrides ClusterSize=3`, or give `sam`
 Take care with `sam`: it ignores a misspelled name, and it cuts a value off at the first space.
 
 If a description says "Applies to new members", a deployment does not change the members that are already running.
-They keep the old value until you [replace them](replacing.md), and the stack's output `Outdated` lists them.
+They keep the old value until you [replace them](../guides/replacing.md), and the stack's output `Outdated` lists them.
 
 The default image and instance type are for arm64. For amd64, set both
 `ImageId=/aws/service/debian/release/13/latest/amd64` and `InstanceType=t3.small`.
-
-Some descriptions mention the stack's Lambda functions, which [Design](design.md#the-lambda-functions) describes.
 """
 
 
@@ -111,7 +109,7 @@ def _format_name_with_link(name: str) -> str:
 
 
 def main() -> None:
-    """Write docs/parameters.md."""
+    """Write docs/reference/parameters.md."""
     template = yaml.load(TEMPLATE_FILE.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a safe one
     PAGE_FILE.write_text(render_page(template), encoding="utf-8")
 

@@ -29,7 +29,7 @@ from tests.support.patroni import FAST_LOOP_SETTINGS, Node, Primary, Settings
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 
-CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/patroni.md")[
+CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/guides/patroni.md")[
     "Move a Patroni cluster to this etcd"
 ]
 PAUSED_LISTING_TEXT = "Maintenance mode: on"

@@ -1,4 +1,4 @@
-"""Test what docs/patroni.md says about the Patroni versions that must be paused if etcd has users."""
+"""Test what docs/guides/patroni.md says about the Patroni versions that must be paused if etcd has users."""
 
 from __future__ import annotations
 

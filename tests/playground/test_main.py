@@ -28,7 +28,7 @@ from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 from tests.support.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.doc_pages import read_commands_inline
 
-(SOURCE_COMMAND,) = read_commands_inline("docs/playground.md", "source")
+(SOURCE_COMMAND,) = read_commands_inline("docs/guides/playground.md", "source")
 
 
 def run_playground_command(*arguments: object) -> subprocess.CompletedProcess[str]:

@@ -1,4 +1,4 @@
-"""Test the service role commands of docs/security.md in an account without any cluster."""
+"""Test the service role commands of docs/reference/security.md in an account without any cluster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from tests.support.doc_pages import read_command_blocks, read_commands_inline
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
 
-(CREATE_COMMAND,), ADMINISTRATOR_COMMANDS = read_command_blocks("docs/security.md")["The service role"]
-INLINE_ROLE_COMMANDS = read_commands_inline("docs/security.md", "etcd-resize role")
+(CREATE_COMMAND,), ADMINISTRATOR_COMMANDS = read_command_blocks("docs/reference/security.md")[
+    "The service role"
+]
+INLINE_ROLE_COMMANDS = read_commands_inline("docs/reference/security.md", "etcd-resize role")
 DEPENDENT_STACK_TEMPLATE = "Resources: {Handle: {Type: AWS::CloudFormation::WaitConditionHandle}}"
 ROLE_STACK_NAME, ROLE_ARN = "etcd-resize-role", "arn:aws:iam::000000000000:role/etcd-resize"
 
@@ -30,7 +32,7 @@ def run_shell_command(playground: Playground, folder: Path, command: str) -> str
 
 
 def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp_path: Path) -> None:
-    (delete,) = read_commands_inline("docs/security.md", "etcd-resize role --delete")
+    (delete,) = read_commands_inline("docs/reference/security.md", "etcd-resize role --delete")
     run_shell_command(playground, tmp_path, "\n".join(ADMINISTRATOR_COMMANDS))
     assert run_shell_command(playground, tmp_path, CREATE_COMMAND) == f"--role-arn {ROLE_ARN}\n"
     run_shell_command(playground, tmp_path, delete)

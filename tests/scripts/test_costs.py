@@ -1,4 +1,4 @@
-"""Check that docs/costs.md agrees with the templates and the code, and that the defaults stay cheap."""
+"""Check that docs/reference/costs.md agrees with the templates and the code, and that the defaults stay cheap."""
 
 from __future__ import annotations
 

@@ -37,8 +37,8 @@ TEST_SOURCES = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rg
 MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
 CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 
-(IGNITION_COMMANDS,) = read_command_blocks("docs/dialects/ignition.md")["BaseUserData"]
-(COREOS_COMMANDS,) = read_command_blocks("docs/dialects/coreos-cloudinit.md")["The dialect coreos-cloudinit"]
+(IGNITION_COMMANDS,) = read_command_blocks("docs/reference/ignition.md")["BaseUserData"]
+(COREOS_COMMANDS,) = read_command_blocks("docs/reference/coreos-cloudinit.md")["The dialect coreos-cloudinit"]
 
 
 def is_section_read(page: str, section: str, sources: Iterable[str]) -> bool:

@@ -162,7 +162,9 @@ def test_wheel_install_commands_include_a_directory() -> None:
 def test_every_alarm_description_recommends_a_valid_command() -> None:
     """The alarm's message is the first thing that an operator reads at night."""
     watch = (ROOT / "watch.yaml").read_text(encoding="utf-8")
-    advised = re.findall(r"AlarmDescription: !Sub >-\n.*\n +Run etcd-resize (.+)$", watch, re.MULTILINE)
+    advised = re.findall(
+        r"AlarmDescription: !Sub >-\n.*\n +Runbook: .*\n +Run etcd-resize (.+)$", watch, re.MULTILINE
+    )
     assert len(advised) == watch.count("Type: AWS::CloudWatch::Alarm")
     assert [words for words in advised if not is_accepted(build_parser(), words.split())] == []
 

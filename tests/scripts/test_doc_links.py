@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import ast
+import posixpath
 import re
-import tarfile
 from collections import Counter
+from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.manual import FORWARDING_TITLE, load_manual
 from playground.host.tools import ROOT
+from scripts.interface import files
 from tests.support import doc_pages
 
 PAGES = [ROOT / page for page in (*doc_pages.DOC_PAGES, "CHANGELOG.md")]
 CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n.*?^ *```", re.DOTALL | re.MULTILINE)
 MARKDOWN_LINK_PATTERN = re.compile(r"\]\(([^)#:\s]*)(?:#([^)]+))?\)")
 DOC_PATH_PATTERN = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+MANUAL = load_manual()
+FORWARDING_PAGES = {path for path, text in MANUAL.pages.items() if text.startswith(FORWARDING_TITLE)}
+RENAMED_ANCHORS = {"restore-a-snapshot": "patroni-after-a-restore-or-repair"}
 
 
 def list_heading_anchors(page: Path) -> set[str]:
@@ -54,22 +62,78 @@ def test_each_link_in_a_message_or_a_template_leads_to_a_section() -> None:
         link for source in sources for link in DOC_PATH_PATTERN.findall(source.read_text(encoding="utf-8"))
     }
     assert len(links) > 8
+    assert {path for path, _ in links} & FORWARDING_PAGES == set()
     assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
 
 
-@pytest.mark.parametrize("archive", sorted(ROOT.glob("tests/releases/*.tar.gz")), ids=lambda path: path.name)
+def iter_printable_strings(path: str, source: str) -> Iterator[str]:
+    """Yield the text of a source file without its comments and docstrings."""
+    if path.endswith((".yaml", ".sh", ".awk")):
+        yield re.sub(r"(?m)^ *#.*", "", source)
+    elif path.endswith(".py") and ".md" in source:
+        nodes = [*ast.walk(ast.parse(source))]
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        yield from (
+            str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
+        )
+
+
+@cache
+def list_printed_links(archive: Path) -> set[tuple[str, str]]:
+    """Return the path and the anchor of each page that the programs and templates of a release can print."""
+    release = files.read_archive_files(archive)
+    strings = [text for path, source in release.items() for text in iter_printable_strings(path, source)]
+    links = {link for text in strings for link in DOC_PATH_PATTERN.findall(text)}
+    # The command prints the links in its table of errors as paths without anchors.
+    for page in release.keys() & {"docs/errors.md", "docs/reference/errors.md"}:
+        if "etcd_resize_cli/__main__.py" in release:
+            targets = (target for target, _ in MARKDOWN_LINK_PATTERN.findall(release[page]) if target)
+            links |= {(posixpath.normpath(f"{page}/../{target}"), "") for target in targets}
+    return links - {("docs/errors.md", "")}  # Releases 0.4 to 0.6 open their own copy of this file.
+
+
+@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
 def test_each_link_that_an_earlier_release_prints_leads_to_a_section(archive: Path) -> None:
-    with tarfile.open(archive) as release:
-        sources = [
-            source.read().decode()
-            for member in release
-            if member.name.endswith((".py", ".yaml")) and (source := release.extractfile(member))
-        ]
+    assert [
+        link for link in list_printed_links(archive) if not is_valid_link_target(ROOT / link[0], link[1])
+    ] == []
+
+
+@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
+def test_help_finds_each_page_that_an_earlier_release_names_even_in_a_comment(archive: Path) -> None:
+    sources = [
+        text
+        for path, text in files.read_archive_files(archive).items()
+        if path.endswith((".py", ".yaml", ".sh"))
+    ]
     links = {link for source in sources for link in DOC_PATH_PATTERN.findall(source)}
+    links |= {link for link in list_printed_links(archive) if link[0].endswith(".md")}
     assert links
-    assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
+    for path, anchor in links:
+        new_path, new_anchor = MANUAL.resolve_topic(f"{path}#{anchor}")
+        assert new_path not in FORWARDING_PAGES
+        assert is_valid_link_target(ROOT / new_path, new_anchor)
+        assert is_valid_link_target(ROOT / new_path, RENAMED_ANCHORS.get(anchor, anchor)), (path, anchor)
+
+
+def test_forwarding_files_exist_only_for_printed_paths() -> None:
+    printed = {path for archive in files.list_release_archives() for path, _ in list_printed_links(archive)}
+    assert FORWARDING_PAGES
+    assert FORWARDING_PAGES - printed == set()
+
+
+def test_index_links_to_each_page_and_no_page_links_to_a_forwarding_file() -> None:
+    targets = {
+        page: {posixpath.normpath(f"{page}/../{target}") for target, _ in MARKDOWN_LINK_PATTERN.findall(text)}
+        for page, text in MANUAL.pages.items()
+    }
+    pages = {page for page in MANUAL.pages if page.startswith("docs/")} - FORWARDING_PAGES
+    assert pages - targets["docs/README.md"] == {"docs/README.md"}
+    assert [page for page, linked in targets.items() if linked & FORWARDING_PAGES] == []
 
 
 def test_network_diagram_shows_the_ports_that_the_template_opens() -> None:
     opened = re.findall(r"(?:From|To)Port: (\d+)", (ROOT / "template.yaml").read_text(encoding="utf-8"))
-    assert {*re.findall(r">(\d+): ", (ROOT / "docs/network.svg").read_text(encoding="utf-8"))} == {*opened}
+    assert {*re.findall(r">(\d+): ", (ROOT / "docs/images/network.svg").read_text(encoding="utf-8"))} == {
+        *opened
+    }

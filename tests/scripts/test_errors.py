@@ -1,4 +1,4 @@
-"""Test the generator of docs/errors.md."""
+"""Test the generator of docs/reference/errors.md."""
 
 from __future__ import annotations
 

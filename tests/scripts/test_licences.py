@@ -1,4 +1,4 @@
-"""Check that docs/licences.md lists the shipped packages with their licences."""
+"""Check that docs/reference/licences.md lists the shipped packages with their licences."""
 
 from __future__ import annotations
 

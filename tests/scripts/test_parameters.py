@@ -1,4 +1,4 @@
-"""Check that docs/parameters.md agrees with the template, and that the template says when a change applies."""
+"""Check that the page of parameters agrees with the template, and that the template says when a change applies."""
 
 from __future__ import annotations
 

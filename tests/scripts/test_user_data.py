@@ -16,7 +16,7 @@ from etcd_resize_cli.__main__ import main
 from playground.host.tools import ROOT
 from tests.support.doc_pages import read_command_blocks
 
-(DOCUMENTED_COMMANDS,) = read_command_blocks("docs/dialects/user-data.md")["See what an instance would get"]
+(DOCUMENTED_COMMANDS,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
 MAKE_COMMANDS = [
     "make user-data FILE=user-data.yaml",
     "make user-data FILE=user-data.ign DIALECT=ignition EtcdVersion=3.7.4",

@@ -30,13 +30,16 @@ from tests.support.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-(SETUP_COMMANDS,) = read_command_blocks("docs/operations.md")["Set up etcdctl"]
-PAGE = read_command_blocks("docs/etcd-auth.md")
-ADD_USER_COMMANDS, _, CHECK_CERTIFICATE_COMMANDS, ENABLE_AUTH_COMMANDS = PAGE["Enable authentication"]
+(SETUP_COMMANDS,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
+PAGE = read_command_blocks("docs/guides/etcd-auth.md")
+ADD_USER_COMMANDS, _, ENABLE_AUTH_COMMANDS = PAGE["Enable authentication"]
+(CHECK_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
+    "Shared certificate with a common name"
+]
 (MANAGE_USERS_COMMANDS,) = PAGE["Manage users"]
-(SIZE_BY_PREFIX_COMMANDS,) = PAGE["Database size by prefix"]
+(SIZE_BY_PREFIX_COMMANDS,) = read_command_blocks("docs/guides/monitoring.md")["Database size by prefix"]
 CREATE_SECRET_COMMANDS, DEPLOY_USER_COMMANDS, CHANGE_PASSWORD_COMMANDS = PAGE["Password of the functions"]
-(DISABLE_AUTH_COMMAND,) = read_commands_inline("docs/etcd-auth.md", "etcd-resize user")
+(DISABLE_AUTH_COMMAND,) = read_commands_inline("docs/guides/etcd-auth.md", "etcd-resize user")
 
 PASSWORD = 'n0-One:may_$ee"this"'  # noqa: S105 — what must be nowhere
 CHANGED_PASSWORD = PASSWORD[::-1]
@@ -50,7 +53,7 @@ SECRET_REFERENCE = "auth/json:SecretString:password"  # noqa: S105 — where it 
 def test_cluster_with_auth_is_resized_without_leaking_the_password(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    """The test runs the commands of docs/etcd-auth.md."""
+    """The test runs the commands of docs/guides/etcd-auth.md."""
     secrets = playground.client("secretsmanager")
     secrets.create_secret(Name="auth/json", SecretString=json.dumps({"password": CHANGED_PASSWORD}))
     secrets.create_secret(Name="auth/wrong", SecretString=WRONG_CREDENTIAL)

@@ -27,7 +27,7 @@ OLD_IMAGE, NEWER_IMAGE = (
     "ami-0fedcba9876543210",
 )
 
-PAGE = read_command_blocks("docs/replacing.md")
+PAGE = read_command_blocks("docs/guides/replacing.md")
 (ENABLE_REFRESH_COMMANDS,), (PIN_IMAGE_COMMANDS,) = (
     PAGE["Replace members automatically"],
     PAGE["Stay on an image"],

@@ -1,4 +1,4 @@
-"""Test per-application certificates with the commands of docs/tls.md, real etcd and real clients."""
+"""Test per-application certificates with the commands of docs/guides/tls.md, real etcd and real clients."""
 
 from __future__ import annotations
 
@@ -39,13 +39,15 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/tls.md")
+PAGE = read_command_blocks("docs/guides/tls.md")
 ((ADD_COMMAND, LIST_COMMAND, RENEW_COMMAND, REVOKE_OLD_COMMAND),) = PAGE["Application certificates"]
 ((REVOKE_COMMAND, DISCONNECT_COMMAND),) = PAGE["Revocation"]
-(RENEW_LEAKED_COMMAND,), (REVOKE_LEAKED_COMMAND,) = PAGE["An application's certificate has leaked"]
-(RENEW_SHARED_COMMAND,) = read_commands_inline("docs/tls.md", "etcd-resize client")
-(ADD_USER_COMMAND,), (ADD_KUBERNETES_COMMAND,), _, (ENABLE_AUTH_COMMAND,) = read_command_blocks(
-    "docs/etcd-auth.md"
+(RENEW_LEAKED_COMMAND,), (REVOKE_LEAKED_COMMAND,) = read_command_blocks("docs/incidents/leaked-key.md")[
+    "An application's certificate has leaked"
+]
+(RENEW_SHARED_COMMAND,) = read_commands_inline("docs/guides/tls.md", "etcd-resize client")
+(ADD_USER_COMMAND,), (ADD_KUBERNETES_COMMAND,), (ENABLE_AUTH_COMMAND,) = read_command_blocks(
+    "docs/guides/etcd-auth.md"
 )["Enable authentication"]
 
 

@@ -1,4 +1,4 @@
-"""Test that clients configured as in docs/clients.md find the cluster after each membership change."""
+"""Test that clients configured as in docs/guides/clients.md find the cluster after each membership change."""
 
 from __future__ import annotations
 

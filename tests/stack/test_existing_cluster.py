@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/existing-cluster.md")
+PAGE = read_command_blocks("docs/guides/existing-cluster.md")
 (JOIN_COMMANDS,) = PAGE["Add members to an existing cluster"]
 (JOIN_TLS_COMMANDS,) = PAGE["With TLS"]
 (ADD_ONE_MEMBER_COMMANDS,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
@@ -84,12 +84,12 @@ def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
     write_test_keys(three)
     before = capture_cluster_state(three)
     pids = [member.process.pid for member in three.members]
-    world = new_world(playground, "fourth")
+    world = new_world(playground, "core")
     DocShell(world, tmp_path).deploy(JOIN_COMMANDS, {EXAMPLE_ENDPOINTS: ",".join(three.endpoints)})
-    assert world.list_member_names(three.endpoints) == ["fourth-1", "instance1", "instance2", "instance3"]
+    assert world.list_member_names(three.endpoints) == ["core-1", "instance1", "instance2", "instance3"]
     assert capture_cluster_state(three) == before
-    outputs = playground.get_outputs("fourth")
-    assert "name=fourth-1" in outputs["MemberList"]
+    outputs = playground.get_outputs("core")
+    assert "name=core-1" in outputs["MemberList"]
     assert set(three.endpoints) < set(outputs["ClientEndpoints"].split(","))
 
     world.delete()
@@ -115,14 +115,14 @@ def write_with_etcdctl(world: World, environment: Mapping[str, str]) -> Iterator
 
 def adapt_commands(lines: Sequence[str]) -> list[str]:
     """Rewrite the page's commands for the stack ``moved`` with three members."""
-    return [line.replace("fourth", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
+    return [line.replace("core", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
 
 
 @pytest.mark.long
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """The test runs the commands of docs/existing-cluster.md."""
+    """The test runs the commands of docs/guides/existing-cluster.md."""
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     world = new_world(playground, "moved")

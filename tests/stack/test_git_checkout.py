@@ -25,13 +25,13 @@ PAGE = read_command_blocks("README.md")
 _, (*BUILD_COMMANDS, CREATE_COMMAND) = PAGE["Create a cluster in your AWS account"]
 (RESIZE_COMMANDS,), (DELETE_COMMANDS,) = PAGE["Resize the cluster"], PAGE["Delete the cluster"]
 HEALTH_COMMANDS, CONNECT_COMMANDS = PAGE["Check the cluster"]
-RESIZING_PAGE = read_command_blocks("docs/resizing.md")
+RESIZING_PAGE = read_command_blocks("docs/guides/resizing.md")
 (PREVIEW_COMMANDS,), (STACK_OPTIONS_COMMANDS,) = (
     RESIZING_PAGE["Preview a change"],
     RESIZING_PAGE["Tags and other stack options"],
 )
 REDEPLOY_COMMANDS = read_commands_inline(
-    "docs/parameters.md", "sam deploy --parameter-overrides ClusterSize="
+    "docs/reference/parameters.md", "sam deploy --parameter-overrides ClusterSize="
 )
 CLI_RESIZE_COMMANDS = read_commands_inline("README.md", "etcd-resize resize")
 STACK_NAME = "etcd"

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.manual import load_manual
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
@@ -26,7 +27,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
     "Create a cluster in your AWS account"
 ]
 (INSTALL_WHEEL_COMMAND,) = read_commands_inline("README.md", "pip install")
-(VERSION_COMMAND,) = read_commands_inline("docs/releases.md", "etcd-resize --version")
+(VERSION_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
 (RESIZE_COMMAND,) = read_commands_inline("README.md", "etcd-resize resize")
 
 
@@ -107,6 +108,12 @@ def test_repository_and_release_install_the_same_files(
         == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
     )
     assert other.hash_installed_files() == checksums
+
+
+def test_the_installed_command_prints_the_manual_without_aws(computer: UserComputer) -> None:
+    manual, settings = load_manual(), {"AWS_PROFILE": "does-not-exist"}
+    assert computer.run("etcd-resize help", settings) == "\n".join(manual.format_topic_list()) + "\n"
+    assert computer.run("etcd-resize help docs/operations.md#disk-full", settings).startswith("# Disk full")
 
 
 def test_the_installed_command_creates_a_cluster_and_changes_its_size(

@@ -33,7 +33,7 @@ from tests.support.installers import (
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
-PAGE = read_command_blocks("docs/existing-cluster.md")
+PAGE = read_command_blocks("docs/guides/existing-cluster.md")
 (IMPORT_CRL_COMMANDS,) = PAGE["Import the revocation list"]
 (SNAPSHOT_COMMANDS,) = PAGE["Migrate through a snapshot"]
 

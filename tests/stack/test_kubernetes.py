@@ -1,6 +1,6 @@
 """Run a real kube-apiserver and a service registry with short leases against a stack while it changes.
 
-With ``-s``, these tests print the figures of docs/kubernetes.md.
+With ``-s``, these tests print the figures of docs/contributing/client-tests.md.
 """
 
 from __future__ import annotations
@@ -39,9 +39,11 @@ from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 
-(KUBEADM_CONFIG,) = read_code_samples("docs/kubernetes.md", "yaml")
-(ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Configure kubeadm"]
-(RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Change the certificate authority"]
+(KUBEADM_CONFIG,) = read_code_samples("docs/guides/kubernetes.md", "yaml")
+(ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/guides/kubernetes.md")["Configure kubeadm"]
+(RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/guides/kubernetes.md")[
+    "Change the certificate authority"
+]
 MEMBER_DISK_BYTES = 4 * 1024**3
 """Room for a database of 1 GB, its write-ahead log, and the copy that a defragmentation writes."""
 LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
@@ -264,7 +266,7 @@ def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: 
     cluster.kill_and_restart_leader()
     patroni.wait_for_renewal()
     patroni.assert_still_writing()
-    patroni.tear_down()  # docs/patroni.md describes the safe order for a restore.
+    patroni.tear_down()  # docs/incidents/patroni-recovery.md describes the safe order for a restore.
     cluster.restore_snapshot()
 
 

@@ -13,6 +13,9 @@ import pytest
 from playground.client.local import Playground
 from playground.host import control_groups
 from tests.stack.test_outages import OnCallSession, fill_database
+from tests.support.doc_pages import read_commands_inline
+
+(COMPACT_COMMAND,) = read_commands_inline("docs/incidents/database-full.md", "etcd-resize defragment")
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -32,7 +35,7 @@ def test_history_that_fills_the_quota_is_compacted_and_then_shortened(night: OnC
     fill_database(night, key_count=1)
     advice = re.search(r"keep less history after the compaction with (.+)", night.run_status())
     assert advice
-    assert night.follow_advice() == ["etcd-resize defragment --compact"]
+    assert night.follow_advice() == [COMPACT_COMMAND] == ["etcd-resize defragment --compact"]
     night.desk.run_commands(["etcdctl put works again", advice[1]])
     assert night.run_status().startswith("night is fine")
 

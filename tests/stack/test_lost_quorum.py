@@ -1,4 +1,4 @@
-"""Repair a lost quorum by hand, as docs/upgrading.md describes, and log in as docs/lost-quorum.md describes."""
+"""Repair a lost quorum by hand and log in to an instance, as the manual describes."""
 
 from __future__ import annotations
 
@@ -22,12 +22,13 @@ from tests.support.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-REPAIR_BLOCKS = read_command_blocks("docs/upgrading.md")["Repair a lost quorum by hand"]
-COPY_DATA_COMMANDS, FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS, _ = REPAIR_BLOCKS
-WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = read_command_blocks("docs/lost-quorum.md")[
+REPAIR_BLOCKS = read_command_blocks("docs/reference/earlier-releases.md")["Repair a lost quorum by hand"]
+COPY_DATA_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Rescue the data of a member"]
+FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS = REPAIR_BLOCKS
+WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = read_command_blocks("docs/incidents/manual-repair.md")[
     "Log in to an instance"
 ]
-(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/upgrading.md", "systemctl disable")
+(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/reference/earlier-releases.md", "systemctl disable")
 
 
 @pytest.fixture

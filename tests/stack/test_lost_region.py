@@ -20,10 +20,10 @@ from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-PAGE = read_command_blocks("docs/lost-region.md")
+PAGE = read_command_blocks("docs/guides/snapshots.md")
 ((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]
 (BUCKET_POLICY_COMMANDS,) = PAGE["A bucket in another account"]
-(RESTORE_COMMANDS,) = PAGE["Create the cluster again"]
+(RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
 ROLES = ("Provider", "Maintenance", "Inside", "Health", "Network")
 
 

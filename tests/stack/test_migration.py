@@ -1,4 +1,4 @@
-"""Follow docs/migrating.md into a stack and out of it, while real clients write."""
+"""Follow docs/guides/migrating.md into a stack and out of it, while real clients write."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1800)]
 
-PAGE = read_command_blocks("docs/migrating.md")
+PAGE = read_command_blocks("docs/guides/migrating.md")
 ((PREVIEW_COMMAND, ADOPT_COMMAND),) = PAGE["Move a cluster into a stack"]
 (IMPORT_COMMANDS,) = PAGE["The import of the CA"]
 (OWN_CA_COMMANDS,) = PAGE["A new cluster with your own CA"]
 GET_CA_COMMANDS, ISSUE_COMMANDS, ADD_COMMANDS, START_COMMAND, PROMOTE_COMMANDS, LEAVE_COMMANDS = PAGE[
     "Move a cluster out of a stack"
 ]
-(COPY_BUCKET_COMMANDS,) = read_command_blocks("docs/lost-region.md")["Copy snapshots to another region"]
+(COPY_BUCKET_COMMANDS,) = read_command_blocks("docs/guides/snapshots.md")["Copy snapshots to another region"]
 MEMBER_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
 PEER_NOTICE = "do not check their peers' names"
 
@@ -282,7 +282,7 @@ def test_cluster_on_the_users_ca_moves_out_and_survives_the_deletion(
         (member_id,) = re.findall(r"Member +(\w+) added", printed)
         run_until_accepted(shell, [ADD_COMMANDS[0], *PROMOTE_COMMANDS], {"<id>": member_id})
 
-    assert "docs/migrating.md" in shell.run_commands(["! etcd-resize delete --yes"])
+    assert "docs/guides/migrating.md" in shell.run_commands(["! etcd-resize delete --yes"])
     credentials = world.client_bundle()
     world.client_bundle = lambda: credentials  # The bundle cannot be downloaded after the deletion.
     with world.write_in_background_and_verify(own.endpoints):

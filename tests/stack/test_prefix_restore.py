@@ -21,9 +21,9 @@ from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
-RESTORE_COMMANDS, OVERWRITE_COMMANDS, READ_HISTORY_COMMANDS = read_command_blocks("docs/operations.md")[
-    "Keys were deleted by mistake"
-]
+RESTORE_COMMANDS, OVERWRITE_COMMANDS, READ_HISTORY_COMMANDS = read_command_blocks(
+    "docs/incidents/deleted-keys.md"
+)["Keys were deleted by mistake"]
 EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
 DELETED, CHANGED, OTHER = b"/config/orders/deleted", b"/config/orders/changed", b"/config/billing/deleted"
 

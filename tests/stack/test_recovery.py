@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 WRITES_BEFORE_OUTAGE, MAX_LOST_WRITES = 500, 20
 """The number of writes before the outage, and how many of them may be lost: those of the last milliseconds."""
-(REPAIR_COMMANDS,) = read_command_blocks("docs/operations.md")["Lost quorum"]
-(RESTORE_COMMANDS,) = read_command_blocks("docs/operations.md")["Go back to a snapshot"]
+(REPAIR_COMMANDS,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
+(RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/restore.md")["Go back to a snapshot"]
 
 
 def terminate_members(world: World, numbers: Iterable[int]) -> None:

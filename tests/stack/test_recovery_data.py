@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 NewWorld = Callable[[Playground, str], World]
 
 EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
-(RESTORE_WITH_LEASES_COMMANDS,) = read_command_blocks("docs/operations.md")["Leases"]
+(RESTORE_WITH_LEASES_COMMANDS,) = read_command_blocks("docs/incidents/after-recovery.md")["Leases"]
 LOCK_KEY, SUBNET_KEY = b"k/locks/leader", b"k/subnets/10.1"
 LEASE_SUMMARY_MESSAGE = "Leases: 1 are revoked with their keys, 1 stay."
 

@@ -1,4 +1,4 @@
-"""Create a cluster from a release without a checkout, using the commands of docs/releases.md."""
+"""Create a cluster from a release without a checkout, using the commands of docs/guides/deployment-tools.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.doc_shell import DocShell
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
-(UPLOAD_COMMANDS,) = read_command_blocks("docs/releases.md")["Upload the release"]
+(UPLOAD_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["Upload the release"]
 COMMANDS_HEADING = "with their route tables:\n"
 SINGLE_MEMBER = {"ClusterSize=3": "ClusterSize=1"}
 """One member tests the same behavior as three, but faster."""

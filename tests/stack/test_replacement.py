@@ -24,10 +24,10 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/replacing.md")
+PAGE = read_command_blocks("docs/guides/replacing.md")
 REPLACE_COMMANDS, REPLACE_ALL_COMMANDS = PAGE["Replacing members"]
 (REPLACE_BY_PARAMETER_COMMANDS,), (UPGRADE_COMMANDS,) = (
-    PAGE["Replace members without etcd-resize"],
+    read_command_blocks("docs/guides/deployment-tools.md")["Replace members without etcd-resize"],
     PAGE["Upgrade etcd"],
 )
 

@@ -1,4 +1,4 @@
-"""Test an operator's routine tasks: the health report, and the commands of the runbook and docs/production.md."""
+"""Test an operator's routine tasks: the health report, and the commands of the runbook and the guides."""
 
 from __future__ import annotations
 
@@ -33,15 +33,37 @@ from tests.support.same_name_stack import SameNameWorld
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
 
-PAGE = read_command_blocks("docs/operations.md") | read_command_blocks("docs/production.md")
+PAGE = {
+    **read_command_blocks("docs/incidents/README.md"),
+    **read_command_blocks("docs/incidents/after-recovery.md"),
+    **read_command_blocks("docs/incidents/database-full.md"),
+    **read_command_blocks("docs/incidents/dead-member.md"),
+    **read_command_blocks("docs/incidents/deleted-keys.md"),
+    **read_command_blocks("docs/incidents/deleted-resources.md"),
+    **read_command_blocks("docs/incidents/failed-deletion.md"),
+    **read_command_blocks("docs/incidents/failed-deployment.md"),
+    **read_command_blocks("docs/incidents/health-check.md"),
+    **read_command_blocks("docs/incidents/lost-quorum.md"),
+    **read_command_blocks("docs/incidents/restore.md"),
+    **read_command_blocks("docs/incidents/zone-outage.md"),
+    **read_command_blocks("docs/guides/monitoring.md"),
+    **read_command_blocks("docs/guides/production.md"),
+    **read_command_blocks("docs/guides/snapshots.md"),
+    "Set up etcdctl": read_command_blocks("docs/guides/clients.md")["Set up etcdctl"],
+    "Replace dead members automatically": read_command_blocks("docs/guides/replacing.md")[
+        "Replace dead members automatically"
+    ],
+}
 _, (*_, DEPLOY_COMMAND) = read_command_blocks("README.md")["Create a cluster in your AWS account"]
-(CREATE_STAGING_COMMAND,) = read_commands_inline("docs/production.md", "etcd-resize deploy --stack")
-LOGS_COMMANDS = read_commands_inline("docs/operations.md", "etcd-resize logs")
-LIST_SUBNETS_COMMANDS = read_commands_inline("docs/errors.md", "etcd-resize vpc --instance-type")
-SAVE_SNAPSHOT_COMMANDS = read_commands_inline("docs/operations.md", "etcdctl snapshot")
+(CREATE_STAGING_COMMAND,) = read_commands_inline("docs/guides/production.md", "etcd-resize deploy --stack")
+LOGS_COMMANDS = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
+(MAINTENANCE_LOG_COMMAND,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")
+LIST_SUBNETS_COMMANDS = read_commands_inline("docs/reference/errors.md", "etcd-resize vpc --instance-type")
+SAVE_SNAPSHOT_COMMANDS = read_commands_inline("docs/incidents/failed-deletion.md", "etcdctl snapshot")
 (SINGLE_ENDPOINT_COMMAND,) = read_commands_inline(
-    "docs/operations.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
+    "docs/guides/clients.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
 )
+(JSON_STATUS_COMMAND,) = read_commands_inline("docs/incidents/manual-repair.md", "etcd-resize status --json")
 STAGING_STACK = "etcd-staging"
 SETUP_SECTION, FAILED_DELETION_SECTION = "Set up etcdctl", "Deletion fails"
 UPDATE_COMPLETE_OUTPUT = "etcd: UPDATE_COMPLETE"
@@ -49,11 +71,12 @@ EXPECTED_OUTPUT = {
     "Runbook": "etcd is fine: 3 of 3 members are healthy.",
     "Failed deployment": "Nothing has failed.",
     "Dead member": UPDATE_COMPLETE_OUTPUT,
-    "Database full (NOSPACE)": "Finished defragmenting etcd member",
+    "Database full (NOSPACE)": "etcd is fine",
+    "Shrink the data": "Finished defragmenting etcd member",
     "Defragment": "etcd-3",
     "Availability zone outage": UPDATE_COMPLETE_OUTPUT,
     "Replace dead members automatically": UPDATE_COMPLETE_OUTPUT,
-    "Stored state": "there is nothing to repair",
+    "Deleted resources": "there is nothing to repair",
 }
 """Text that the commands of each section must print."""
 SECTIONS_TESTED_ELSEWHERE = {
@@ -64,6 +87,9 @@ SECTIONS_TESTED_ELSEWHERE = {
     "Leases",
     "A new stack from a snapshot",
     "List all clusters",
+    "Database size by prefix",
+    "Copy snapshots to another region",
+    "A bucket in another account",
 }
 """The sections whose commands other test modules run."""
 STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
@@ -72,6 +98,7 @@ STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
     "Changes from the defaults",
 )
 MEMBER_LOG_SECTION = "Read a member's log"
+HEALTH_LOG_SECTION = "Silent or failing health check"
 VOLATILE_OUTPUT_PATTERN = re.compile(
     r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader|us-east-1[a-c]"
 )
@@ -150,7 +177,7 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
         assert protection["DisableApiStop"]["Value"]
     world.wait_for_healthy_voters(3)
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
-    for page, printed in (("README.md", one_down), ("docs/operations.md", two_down)):
+    for page, printed in (("README.md", one_down), ("docs/incidents/README.md", two_down)):
         assert normalize_status(read_code_samples(page, "text")[0]) == normalize_status(
             printed.replace("--stack etcd ", "")
         )
@@ -160,7 +187,9 @@ def test_the_permissions_of_the_runbook_are_enough_for_status_and_restart(
     world: SameNameWorld, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The playground checks no permissions, so boto3 is patched to deny all calls that the page does not list."""
-    section = (ROOT / "docs/operations.md").read_text(encoding="utf-8").partition("## Permissions on call")[2]
+    section = (
+        (ROOT / "docs/incidents/README.md").read_text(encoding="utf-8").partition("## Permissions on call")[2]
+    )
     reading, restarting = (re.findall(r"`(\w+:[\w*]+)`", point) for point in section.split("\n- ")[1:3])
     allowed, real = reading, BaseClient._make_api_call  # type: ignore[attr-defined]
 
@@ -182,7 +211,7 @@ def test_the_permissions_of_the_runbook_are_enough_for_status_and_restart(
 
 
 def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:
-    members = json.loads(desk.run_commands(["etcd-resize status --json"]))["members"]
+    members = json.loads(desk.run_commands([JSON_STATUS_COMMAND]))["members"]
     assert [type(member["write_seconds"]) for member in members] == [float] * 3
 
 
@@ -202,6 +231,9 @@ def test_etcdctl_takes_one_endpoint_after_connect(desk: DocShell) -> None:
 
 def test_command_prints_logs_of_functions(desk: DocShell) -> None:
     assert "etcd-1" in desk.run_commands(LOGS_COMMANDS)
+    desk.run_commands(["etcd-resize status", "etcd-resize snapshot"])
+    assert "etcd-1" in desk.run_commands(PAGE[HEALTH_LOG_SECTION][0])
+    assert "snapshot of etcd/" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
 
 
 def stop_etcd(machine: Machine) -> None:
@@ -266,6 +298,7 @@ def test_each_runbook_section_with_commands_is_tested() -> None:
         PARK_SECTION,
         CHANGES_SECTION,
         MEMBER_LOG_SECTION,
+        HEALTH_LOG_SECTION,
     }
 
 

@@ -25,7 +25,7 @@ from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-PAGE = read_command_blocks("docs/operations.md")
+PAGE = read_command_blocks("docs/guides/snapshots.md")
 TAKE_SNAPSHOT_COMMAND, LIST_SNAPSHOTS_COMMAND = PAGE["Snapshots"][0]
 (RESTORE_COMMANDS,) = PAGE["A new stack from a snapshot"]
 REVISION_BUMP = 10**9
@@ -132,7 +132,11 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     s3 = playground.client("s3")
     data = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
     assert b"".join(verify_stream([data])) == data
-    assert desk.run_commands([LIST_SNAPSHOTS_COMMAND]).splitlines()[-1].endswith(f"s3://{bucket}/{key}")
+    _, local_time, _, _, uri = (
+        desk.run_commands([f"TZ=JST-9 {LIST_SNAPSHOTS_COMMAND}"]).splitlines()[-1].split()
+    )
+    assert uri == f"s3://{bucket}/{key}"
+    assert local_time.endswith("+0900")
     assert_snapshot_check_compares_data(playground, bucket, key, data)
     response = invoke_maintenance(playground, "snaps", {"action": "delete"})
     assert "with one of" in response["errorMessage"]

@@ -39,10 +39,10 @@ from tests.support.tls import Issuer
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 FORGED_ADDRESS = f"{TESTS_NETWORK}.220.11"
-PAGE = read_command_blocks("docs/tls.md")
+PAGE = read_command_blocks("docs/guides/tls.md")
 (CLIENT_BUNDLE_COMMANDS,) = PAGE["Client certificate"]
 CA_ROTATION_STEPS = PAGE["Change the certificate authority"]
-(JOIN_COMMANDS,) = read_command_blocks("docs/existing-cluster.md")["With TLS"]
+(JOIN_COMMANDS,) = read_command_blocks("docs/guides/existing-cluster.md")["With TLS"]
 
 
 def list_serials(crl: x509.CertificateRevocationList) -> set[str]:
@@ -136,13 +136,13 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
             assert refused.status == "ROLLBACK_COMPLETE"
             assert "ExistingTlsBucketKey does not verify the client URL" in refused.reason
             invalid.tear_down()
-            valid = new_world(playground, "fourth")
+            valid = new_world(playground, "core")
             valid.client_bundle = lambda: existing.issue_client_credentials(pki.CLIENT_SUBJECT)
             desk = DocShell(valid, tmp_path / "desk")
             (desk.folder / "ca.pem").write_text(existing.authority.certificate)
             (desk.folder / "ca-key.pem").write_text(existing.authority.key)
             desk.deploy(JOIN_COMMANDS, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
-            assert valid.list_member_names([seed]) == ["fourth-1", "theirs-1"]
+            assert valid.list_member_names([seed]) == ["core-1", "theirs-1"]
             valid.delete()
             assert valid.list_member_names([seed]) == ["theirs-1"]
         finally:

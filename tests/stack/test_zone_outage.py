@@ -1,4 +1,4 @@
-"""Test how a cluster gets through the failure of an availability zone, with the commands of docs/operations.md."""
+"""Test how a cluster gets through the failure of an availability zone, with the commands of the manual."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 
-MOVE_AWAY_COMMANDS, MOVE_BACK_COMMANDS = read_command_blocks("docs/operations.md")["Availability zone outage"]
+MOVE_AWAY_COMMANDS, MOVE_BACK_COMMANDS = read_command_blocks("docs/incidents/zone-outage.md")[
+    "Availability zone outage"
+]
 (WARNING_SAMPLE,) = [
     sample.strip()
-    for sample in read_code_samples("docs/operations.md", "text")
+    for sample in read_code_samples("docs/incidents/zone-outage.md", "text")
     if "Warning: the zone" in sample
 ]
 

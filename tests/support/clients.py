@@ -1,4 +1,4 @@
-"""Run client programs that use the configuration from docs/clients.md, and write until a write fails."""
+"""Run client programs that use the configuration from docs/guides/clients.md, and write until a write fails."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from scripts.tools.debian import UnavailableError
 from scripts.tools.etcd import ensure_go_installed, run_go_build
 from tests.support.doc_pages import read_code_samples, read_command_blocks
 
-(ETCDCTL,) = read_command_blocks("docs/clients.md")["etcdctl"]
-BY_NAME, BY_SRV, RECOMMENDED = read_code_samples("docs/clients.md", "yaml")
-(GO,) = read_code_samples("docs/clients.md", "go")
-(PYTHON,) = read_code_samples("docs/clients.md", "python")
+(ETCDCTL,) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
+BY_NAME, BY_SRV, RECOMMENDED = read_code_samples("docs/guides/clients.md", "yaml")
+(GO,) = read_code_samples("docs/guides/clients.md", "go")
+(PYTHON,) = read_code_samples("docs/guides/clients.md", "python")
 DOCUMENTED_BUNDLE_FOLDER = "/etc/etcd-client"
 """The folder in which the page expects the certificates."""
 

@@ -1,4 +1,4 @@
-"""Run a real kube-apiserver configured as in docs/kubernetes.md, with clients that write to it and watch it."""
+"""Run a real kube-apiserver configured as in docs/guides/kubernetes.md, with clients that write to it and watch it."""
 
 from __future__ import annotations
 

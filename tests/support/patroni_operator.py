@@ -1,4 +1,4 @@
-"""Follow the procedures of docs/patroni.md as an operator who does not know which node was the primary.
+"""Follow docs/incidents/patroni-recovery.md as an operator who does not know which node was the primary.
 
 The operator has an inventory of the nodes, can start and stop Patroni, and sees only the output of commands.
 """
@@ -15,7 +15,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.doc_pages import read_command_blocks
 from tests.support.patroni import Node
 
-_BLOCKS = read_command_blocks("docs/patroni.md")
+_BLOCKS = read_command_blocks("docs/incidents/patroni-recovery.md")
 (LIST,), (LIST_STREAMING,), (STOP_POSTGRESQL,), (RESUME,), (FAILOVER,) = _BLOCKS["Resume a paused cluster"]
 ((READ_CONTROL_DATA,),) = _BLOCKS["Choose the node with the newest data"]
 (REMOVE,), _ = _BLOCKS["The safe order"]

@@ -17,7 +17,7 @@ SHORT_RETENTION = "AutoCompactionRetention=5m"
 """The period of history that Kubernetes keeps, too."""
 UNMEASURED_HISTORY_REMEDY = (
     "if clients overwrite the same keys often, discard the old values instead of raising the quota"
-    " (docs/operations.md#database-full-nospace)"
+    " (docs/incidents/database-full.md)"
 )
 
 

@@ -36,7 +36,7 @@ OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
 PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
 ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
-    MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs upkeep shows why", (SNAPSHOT,)),
+    MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs maintenance shows why", (SNAPSHOT,)),
     PROVIDER_ERRORS_ALARM: ("etcd-resize logs shows why", (REPAIR,)),
     "FailedResizeAlarm": ("etcd-resize why shows what has failed", ()),
     **dict.fromkeys(("HealthErrorsAlarm", "HealthSilentAlarm"), ("etcd-resize logs health shows why", ())),

@@ -598,4 +598,4 @@ class KeyStore(ObjectStore):
 
 
 class Bucket(StateStore, SnapshotStore, KeyStore):
-    """The stack's bucket, with everything that the functions store. docs/design.md lists the objects."""
+    """The stack's bucket, with everything that the functions store. docs/contributing/design.md lists the objects."""

@@ -124,6 +124,6 @@ class CopyBucket:
     def _translate_errors(self, action: str) -> AbstractContextManager[None]:
         return translate_aws_errors_with_remedy(
             f"{action} SnapshotCopyBucket {self._name}",
-            "see docs/lost-region.md",
+            "see docs/guides/snapshots.md",
             retryable_code="AccessDenied",
         )

@@ -7,7 +7,7 @@ The bucket contains these documents under ``<cluster>/pki/``:
 - ``renewed``: the serial number and expiry of each renewed member certificate.
 - ``revoked``: the revoked serial numbers, and how long each stays on the revocation list.
 
-The shared client bundle is stored under ``<cluster>/client/``. docs/security.md describes who can read each
+The shared client bundle is stored under ``<cluster>/client/``. docs/reference/security.md describes who can read each
 document.
 """
 
@@ -376,7 +376,7 @@ class CertificateAuthority:
         return (
             f"clients on Python 3.13 or later refuse the members, because the certificate authority lacks"
             f" {', '.join(missing_extensions)}: issue its certificate again with the same key,"
-            " see docs/existing-cluster.md"
+            " see docs/guides/existing-cluster.md"
         )
 
     def build_signed_ca_bundle(self) -> str:
@@ -492,7 +492,7 @@ class CertificateAuthority:
         except InvalidRequest as problem:
             raise Refused(
                 f"the certificate authority at {location} cannot be used: {problem}",
-                "see docs/existing-cluster.md#with-tls",
+                "see docs/guides/existing-cluster.md#with-tls",
             ) from problem
 
     def _issue_function_and_client_certificates(self) -> dict[str, str]:
@@ -538,7 +538,7 @@ def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]
     if not isinstance(document, Mapping):
         raise Refused(
             f"the certificate authority at {location} cannot be used: it is not a JSON object",
-            "copy an earlier version of this object over it in S3, or see docs/existing-cluster.md#with-tls",
+            "copy an earlier version of this object over it in S3, or see docs/guides/existing-cluster.md#with-tls",
         )
     return document
 

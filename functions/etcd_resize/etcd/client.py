@@ -80,7 +80,8 @@ def diagnose_auth_error(message: str, user: User | None) -> Problem | None:
         return Problem("login", "etcd asks for a user and a password", "set EtcdUser and EtcdPasswordSecret")
     if user and _LOGIN_FAILED_MESSAGE in message:
         remedy = (
-            "correct EtcdUser or its secret, or let an administrator change the password (docs/etcd-auth.md)"
+            "correct EtcdUser or its secret, or let an administrator change the password"
+            " (docs/guides/etcd-auth.md)"
         )
         return Problem("password", f"etcd does not accept the user {user.name} with this password", remedy)
     if any(text in message for text in _FORBIDDEN_MESSAGES):
@@ -100,7 +101,7 @@ def _describe_permission_remedy(user: User | None) -> str:
 _PERMANENT_ERROR_REMEDIES = {
     "given member URLs are invalid": "correct the member's peer URL",
     "not enough started members": f"run {REPAIR_COMMAND}",
-    "database space exceeded": "see docs/operations.md#database-full-nospace",
+    "database space exceeded": "see docs/incidents/database-full.md",
     "no space left on device": "the member's disk is full, so replace the member with a larger VolumeSize",
 }
 """The errors that waiting does not resolve, with their remedies.

@@ -155,7 +155,7 @@ def _resolve_option_name(flag: str) -> str:
         if re.fullmatch(pattern, name):
             raise ValueError(f"sets {quote_value(name, 48)}, {reason}")
     similar_names = difflib.get_close_matches(name, [*SUPPORTED_OPTIONS, *_PARAMETER_BY_OPTION], n=1)
-    advice = f"did you mean {similar_names[0]}?" if similar_names else "see docs/etcd-options.md"
+    advice = f"did you mean {similar_names[0]}?" if similar_names else "see docs/reference/etcd-options.md"
     raise ValueError(f"has the unknown option {quote_value(name, 48)}: {advice}")
 
 

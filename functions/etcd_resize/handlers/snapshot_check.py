@@ -281,7 +281,7 @@ def _find_free_ports() -> list[int]:
         return [listener.getsockname()[1] for listener in (first, second)]
 
 
-_SEE_DOCS_REMEDY = "see docs/operations.md#snapshot-check-fails"
+_SEE_DOCS_REMEDY = "see docs/incidents/failed-snapshot.md#snapshot-check-fails"
 _DISABLE_CHECK_COMMAND = "etcd-resize deploy SnapshotCheck=off"
 
 logger = logging.getLogger(__name__)

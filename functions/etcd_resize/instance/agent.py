@@ -1,4 +1,4 @@
-"""Talk to the agent of an instance. docs/agent-protocol.md describes the protocol.
+"""Talk to the agent of an instance. docs/contributing/agent-protocol.md describes the protocol.
 
 Each request uses its own connection. A command contains only values, never shell code. The same command text works
 with the agents of all releases; ``sign_command`` adds the signature that current agents require with TLS.

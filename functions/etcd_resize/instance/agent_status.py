@@ -1,4 +1,4 @@
-"""Parse the status response of an instance's agent, as described in docs/agent-protocol.md.
+"""Parse the status response of an instance's agent, as described in docs/contributing/agent-protocol.md.
 
 A response that is incomplete or not understood becomes the state ``UNKNOWN``. A line that is missing from such a
 response must not count as "no": the caller could conclude that a member has no data.

@@ -87,7 +87,8 @@ def _check_agent_can_upload_log(stack: Stack, member: DesiredMember) -> None:
     if not status.supports_log_upload:
         raise Refused(
             f"{label} was launched by an earlier release, whose agent cannot send its log",
-            "log in to read it (docs/lost-quorum.md#log-in-to-an-instance). Instances that etcd-resize replace"
+            "log in to read it (docs/incidents/manual-repair.md#log-in-to-an-instance)."
+            " Instances that etcd-resize replace"
             " launches can send theirs",
         )
 

@@ -11,7 +11,7 @@ PEER_NAME_CHECK = "PeerNameCheck"
 """The launch setting that says whether a member with TLS checks the common name of its peers: ``on`` or ``off``."""
 SHARED_CA_WARNING = (
     "the stack keeps a copy of your certificate authority's key in its bucket, and any certificate of this CA can"
-    " connect to etcd, even one that was issued for another service: see docs/migrating.md#a-shared-ca"
+    " connect to etcd, even one that was issued for another service: see docs/guides/migrating.md#a-shared-ca"
 )
 SURVEY_ACTION, REMOVE_ACTION = "survey-old-members", "remove-old-member"
 """The actions of the maintenance function from which the command composes an adoption."""

@@ -203,7 +203,7 @@ RECOVERY_EVENT_KEY = "recover"
 RecoveryPhase = Literal[
     "", "idle", "stopping", "stopped", "bootstrapping", "joining", "resuming", "replacing"
 ]
-"""The phases of a repair or restore. ``docs/design.md`` has their diagram."""
+"""The phases of a repair or restore. ``docs/contributing/design.md`` has their diagram."""
 IDLE: Final = "idle"
 """No recovery is in progress."""
 STOPPING: Final = "stopping"

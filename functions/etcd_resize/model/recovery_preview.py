@@ -46,7 +46,7 @@ class LeaseSummary:
     """The time of the last health report in the data, in seconds since the epoch, or 0 if there is none. The data
     contains all earlier writes."""
     paused_prefixes: tuple[str, ...] = ()
-    """The Patroni clusters that are paused in the restored data. The others need the order of docs/patroni.md."""
+    """The Patroni clusters that are paused in the restored data. The others need the manual's safe order."""
     previously_paused_prefixes: tuple[str, ...] = ()
     """Those of the paused Patroni clusters that the user had already paused."""
     is_patroni_list_complete: bool = False

@@ -64,7 +64,7 @@ UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "faile
 UNKNOWN = "unknown"
 """The state of an instance that responds, but whose response is incomplete or not understood."""
 LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
-"""The versions of the agent's protocol (docs/agent-protocol.md). Agents up to release 0.6 speak the first."""
+"""The versions of the agent's protocol. Agents up to release 0.6 speak the first."""
 _OPTION_ERROR_PREFIXES = (
     "flag ",
     "bad flag syntax",

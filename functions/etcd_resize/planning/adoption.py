@@ -107,7 +107,7 @@ def find_obstacles(survey: AdoptionSurvey) -> Iterator[Problem]:
         yield Problem(
             "foreign",
             f"another stack manages {format_member_labels(managed)}, and would add its members again",
-            "let that stack remove them, see docs/migrating.md#move-a-cluster-out-of-a-stack",
+            "let that stack remove them, see docs/guides/migrating.md#move-a-cluster-out-of-a-stack",
         )
     if survey.blocker:
         yield survey.blocker

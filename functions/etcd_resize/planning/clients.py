@@ -138,7 +138,7 @@ def select_certificates_to_revoke(
     if name == SHARED_CLIENT_NAME:
         raise Refused(
             "the shared bundle cannot be revoked",
-            "change the certificate authority, see docs/tls.md#change-the-certificate-authority",
+            "change the certificate authority, see docs/guides/tls.md#change-the-certificate-authority",
         )
     certificates = require_unrevoked_certificates(clients, name)
     chosen = [issued for issued in certificates[: -1 if old else None] if serial in {"", issued.serial}]
@@ -172,7 +172,7 @@ def mark_certificates_revoked(
     if crl_size + len(chosen) > crl_capacity:
         raise Refused(
             f"the revocation list is full, with {crl_size} certificates of the last three years",
-            "change the certificate authority instead, see docs/tls.md#change-the-certificate-authority",
+            "change the certificate authority instead, see docs/guides/tls.md#change-the-certificate-authority",
         )
     certificates = (
         replace(issued, revoked=True) if issued in chosen else issued for issued in clients.certificates

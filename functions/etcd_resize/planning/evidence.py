@@ -26,7 +26,7 @@ LOW_INODES = 1000
 """A disk is also filling up if it has room for fewer files than this."""
 SLOW_FSYNCS_FOR_WARNING = 5
 """The number of recent slow fsyncs from which the report warns, even if the member is healthy."""
-DISK_HELP = "docs/operations.md#disk-full"
+DISK_HELP = "docs/incidents/disk-full.md"
 MEMORY_REMEDY = "replace it with an InstanceType that has more memory"
 OPEN_FILES_REMEDY = "find the client that leaks connections. A restart of the member closes them"
 SLOW_VOLUME_REMEDY = "a replacement gets a new volume. If that is slow as well, reduce the clients' writes"

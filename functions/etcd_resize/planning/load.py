@@ -10,7 +10,7 @@ STARVED_DELAY_SECONDS = 0.25
 """A starved member is too slow if a read or its pauses take this long. Until then, its instance is merely busy."""
 CPU_REMEDY = (
     "a replacement gets a new instance. If that is starved as well, choose an InstanceType that has more vCPUs and"
-    " needs no CPU credits, or stop other programs on it (docs/operations.md#overloaded-member)"
+    " needs no CPU credits, or stop other programs on it (docs/incidents/overloaded-member.md)"
 )
 RESERVED_FILES = 150
 """etcd keeps this many file descriptors for its own files, and accepts no client that would need one of them."""

@@ -113,7 +113,8 @@ def find_pause_warnings(prefixes: Sequence[str] | None) -> Iterator[Problem]:
         "patroni-paused",
         f"the Patroni clusters {names} are still paused after a restore or repair, so they have no failover, and may"
         " be read-only",
-        "follow docs/patroni.md#resume-a-paused-cluster, because resuming without those steps can lose rows",
+        "follow docs/incidents/patroni-recovery.md#resume-a-paused-cluster,"
+        " because resuming without those steps can lose rows",
     )
 
 

@@ -23,7 +23,7 @@ MAX_PATRONI_DEPTH = 32
 USABLE_QUOTA_FRACTION = 0.95
 """The part of the quota that a restore may fill. The rest is left to the other clients, because etcd refuses the
 writes of all clients once the quota is reached."""
-NO_SPACE_REMEDY = "make room as docs/operations.md#database-full-nospace says, or choose a longer prefix"
+NO_SPACE_REMEDY = "make room as docs/incidents/database-full.md says, or choose a longer prefix"
 
 _RESERVED_PREFIX = RESERVED_PREFIX.encode()
 _PAGE_BYTES, _PAGE_FILL_FRACTION = 4096, 0.9

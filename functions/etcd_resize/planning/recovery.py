@@ -133,7 +133,7 @@ def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: 
     remedy = (
         "run etcd-resize replace --all first"
         if has_quorum
-        else "bring the cluster back as docs/lost-quorum.md says"
+        else "bring the cluster back as docs/incidents/manual-repair.md says"
     )
     return Refused(
         f"the instances of {_format_member_names(old_members)} were created by an older release", remedy

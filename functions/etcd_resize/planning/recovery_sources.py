@@ -283,7 +283,7 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
     raise Refused(
         f"the disks of {', '.join(names)} are full or read-only, so no cluster can start there, although their data"
         " may be intact",
-        "make room as docs/operations.md#disk-full says, and etcd starts by itself."
+        "make room as docs/incidents/disk-full.md says, and etcd starts by itself."
         f" To discard"
         f" their data, and continue from a snapshot on new instances, run {REPAIR_COMMAND} --give-up"
         f" {','.join(sorted({*give_up, *names}))}",

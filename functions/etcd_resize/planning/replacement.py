@@ -569,7 +569,7 @@ def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
         return Wait(
             "tried",
             f"the members were to get the image {state.newest_image} before, so the stack does not try it again:"
-            " replace them yourself, stay on the old image (docs/replacing.md), or wait for a newer one",
+            " replace them yourself, stay on the old image (docs/guides/replacing.md), or wait for a newer one",
             command=REPLACE_ALL_COMMAND,
         )
     return _wait_if_minor_upgrade(state)

@@ -108,7 +108,7 @@ class DataPreparation:
             default="",
         )
         if not newest or newest in survivors.legacy_member_names:
-            raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
+            raise Refused("no instance can upload the newest data", "see docs/incidents/manual-repair.md")
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
         name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
         parts = self.member_data.upload_database(members[newest])

@@ -152,7 +152,7 @@ class RepairSources:
         ranking = self.rank(state, survivors, stranded)
         source = next(iter(ranking.sources), None)
         if not source and failed_members:
-            raise Refused("there is no other data to start from", "see docs/lost-quorum.md")
+            raise Refused("there is no other data to start from", "see docs/incidents/manual-repair.md")
         if (source.revision if source else 0) < (self._request.min_revision or 0):
             raise Refused(
                 f"the data of revision {self._request.min_revision} is no longer there",

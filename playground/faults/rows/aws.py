@@ -69,7 +69,7 @@ def build_state_file_access_denied_scenario(
 def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that a stack's deletion fails and its instances keep running if S3 rejects the final etcd snapshot.
 
-    The scenario then saves a snapshot by hand and forces the deletion, as docs/operations.md describes.
+    The scenario then saves a snapshot by hand and forces the deletion, as docs/incidents/failed-deletion.md describes.
     """
     size = world.size
     world.run_etcdctl("put", "kept", "the last write")

@@ -147,7 +147,7 @@ def test_failure_report_includes_advice_for_known_aws_errors() -> None:
         known.message,
         (
             "What to do: Your own template uses only the start of a member's UserData. Add the other parts"
-            " (docs/custom-resources.md)."
+            " (docs/reference/custom-resources.md)."
         ),
     ]
 

@@ -16,7 +16,7 @@ SAMPLE_TABLE = (
     Advice(("is not healthy",), "Wait."),
     Advice(
         ("… is not healthy, and leads", "has no leader"),
-        "See [what to do](operations.md#no-leader), then **type** `a | b`.",
+        "See [what to do](../incidents/README.md#no-leader), then **type** `a | b`.",
     ),
     Advice(("cannot read …: no such key",), "Ask [AWS](https://aws.amazon.com/), or [look above](#errors)."),
 )
@@ -47,8 +47,8 @@ def test_function_error_contains_its_remedy_and_matches_no_table_row(setting: di
     ("message", "expected"),
     [
         ("etcd-2 is not healthy: start it", "Wait."),
-        ("etcd-2 is not healthy, and leads", "See what to do (docs/operations.md), then type a | b."),
-        ("the cluster has no\nleader", "See what to do (docs/operations.md), then type a | b."),
+        ("etcd-2 is not healthy, and leads", "See what to do (docs/incidents/README.md), then type a | b."),
+        ("the cluster has no\nleader", "See what to do (docs/incidents/README.md), then type a | b."),
         ("cannot read s3://a/b: no such key", "Ask AWS (https://aws.amazon.com/), or look above."),
         ("no such key: cannot read s3://a/b", ""),
         ("", ""),

@@ -19,6 +19,7 @@ from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support import fake_etcd
+from tests.support.doc_pages import read_commands_inline
 from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
 from tests.support.fake_etcd import FakeGateway
 from tests.support.situations import format_headline, parse_situation
@@ -292,7 +293,8 @@ def test_enabled_downgrade_is_named_before_a_replacement_is_suggested_or_begun(w
     world.resize(3)
     world.etcd.downgrade_target = "3.5.0"
     world.stop_etcd(2, **DAMAGED_LOG)
-    assert run_status(world)[1] == "etcdctl downgrade cancel"
+    (documented,) = read_commands_inline("docs/incidents/dead-member.md", "etcdctl downgrade")
+    assert run_status(world)[1] == documented == "etcdctl downgrade cancel"
 
 
 def test_flapping_member_fires_an_alarm_until_it_has_been_stable(world: MonitoredStack) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from etcd_resize.model import log_keys
 from etcd_resize.model.membership import DesiredMember, Identity
-from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.__main__ import build_parser, main
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import command_history, member_logs
@@ -129,6 +129,21 @@ def test_misspelled_function_gets_a_suggestion(capsys: pytest.CaptureFixture[str
     with pytest.raises(SystemExit):
         main(["logs", "helth"])
     assert "do you mean health?" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "suffix"),
+    [
+        ("", "resize"),
+        ("provider", "resize"),
+        ("proxy", "inside"),
+        ("maintenance", "upkeep"),
+        ("network", "net"),
+    ],
+)
+def test_both_names_of_a_function_select_the_same_log(name: str, suffix: str) -> None:
+    for typed in (name, suffix):
+        assert build_parser().parse_args(f"logs {typed}".split()).source == suffix
 
 
 def test_failed_upload_fails_the_command(cloud: FakeCloud, capsys: pytest.CaptureFixture[str]) -> None:

@@ -377,7 +377,9 @@ def test_repair_does_not_discard_a_running_member_of_release_0_2(monkeypatch: py
     world.bucket.states[events.STATE_PREFIX] = (replace(world.state, members=members), "v0")
     world.destroy(get_instance(world, 1))
     monkeypatch.setattr(world, "_find_machine", lambda _: None)
-    with pytest.raises(CommandError, match=r"etcd-2 were created by an older release.*docs/lost-quorum.md"):
+    with pytest.raises(
+        CommandError, match=r"etcd-2 were created by an older release.*docs/incidents/manual-repair.md"
+    ):
         repair(world)
     assert not world.instances.stopped
 

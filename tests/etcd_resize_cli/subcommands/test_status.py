@@ -32,6 +32,16 @@ def test_text_json_and_list_show_the_same_findings(
     assert (document["state"], document["quorum"]) == ("healthy", "present")
 
 
+def test_finding_that_names_a_page_is_followed_by_the_help_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    page = "docs/operations.md#snapshot-check-fails"
+    warning = {"kind": "snapshot", "text": "the check has failed", "remedy": f"see {page}"}
+    monkeypatch.setitem(REPORT, "findings", {"problems": [], "warnings": [warning]})
+    FakeAccount("etcd").run_command("status")
+    assert f"{page}\nTo read the page, run: etcd-resize help {page}\n" in capsys.readouterr().out
+
+
 def test_json_needs_no_permission_for_ec2(capsys: pytest.CaptureFixture[str]) -> None:
     def deny_ec2(operation: str, _: object) -> None:
         if operation == "describe_instances":

@@ -81,7 +81,7 @@ class AuthCluster:
         subprocess.run(command, check=True, env=environment, capture_output=True, input=stdin, text=True)
 
     def enable_auth(self) -> None:
-        """Enable authentication as in docs/etcd-auth.md, and create the read-only user ``reader``."""
+        """Enable authentication as in docs/guides/etcd-auth.md, and create the read-only user ``reader``."""
         self.run_etcdctl("user", "add", "resizer", "--interactive=false", root=False, stdin=PASSWORD)
         for arguments in (
             ("user", "grant-role", "resizer", "root"),
@@ -220,7 +220,7 @@ def test_error_for_a_wrong_password_does_not_contain_the_password(cluster: AuthC
             gateway.observe_cluster()
         assert str(caught.value) == (
             f"etcd does not accept the user {invalid.name} with this password: correct EtcdUser or its secret,"
-            " or let an administrator change the password (docs/etcd-auth.md)"
+            " or let an administrator change the password (docs/guides/etcd-auth.md)"
         )
 
 

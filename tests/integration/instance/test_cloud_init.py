@@ -52,7 +52,7 @@ DEBIAN_RELEASES = (
     pytest.param("trixie", marks=pytest.mark.ci),
 )
 # test_lost_quorum.py covers EC2.
-LOGIN_COMMANDS, _ = read_command_blocks("docs/lost-quorum.md")["Log in to an instance"]
+LOGIN_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Log in to an instance"]
 DPKG_STATUS_PATH = "var/lib/dpkg/status"
 HEALTH_COMMAND = ("sh", "-lc", "etcdctl endpoint health")
 """The health check runs in a login shell, as it does for users, because the shell's profile sets the endpoint."""

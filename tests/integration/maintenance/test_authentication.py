@@ -1,4 +1,4 @@
-"""Test that each database can have its own etcd user, with TLS and with the clients of docs/clients.md."""
+"""Test that each database can have its own etcd user, with TLS and with the clients of docs/guides/clients.md."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ from tests.support.tls import Issuer
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
-(_, _, CHECK_CERTIFICATE_COMMANDS, _) = read_command_blocks("docs/etcd-auth.md")["Enable authentication"]
+(CHECK_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
+    "Shared certificate with a common name"
+]
 PASSWORD = "secret"  # noqa: S105
 
 

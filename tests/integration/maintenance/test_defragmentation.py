@@ -1,4 +1,4 @@
-"""Test the function's defragmentation, and the NOSPACE commands of docs/operations.md, on real etcd."""
+"""Test the function's defragmentation, and the NOSPACE commands of docs/incidents/database-full.md, on real etcd."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ QUOTA_BYTES = 4 * 1024 * 1024
 LARGE_VALUE = "x" * 500_000
 
 
-(NO_SPACE_COMMANDS,) = read_command_blocks("docs/operations.md")["Database full (NOSPACE)"]
+(NO_SPACE_COMMANDS,) = read_command_blocks("docs/incidents/database-full.md")["Shrink the data"]
 
 
 def test_full_database_accepts_writes_after_the_documented_commands(

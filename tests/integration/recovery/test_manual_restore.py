@@ -1,4 +1,4 @@
-"""Test the commands of docs/upgrading.md that turn a copy of a dead member's data into a snapshot."""
+"""Test the commands of docs/incidents/manual-repair.md that turn a copy of a dead member's data into a snapshot."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environ
 
 pytestmark = pytest.mark.integration
 
-*_, SNAPSHOT_FROM_COPY_COMMANDS = read_command_blocks("docs/upgrading.md")["Repair a lost quorum by hand"]
+_, SNAPSHOT_FROM_COPY_COMMANDS = read_command_blocks("docs/incidents/manual-repair.md")[
+    "Rescue the data of a member"
+]
 
 
 def test_the_data_of_one_dead_member_is_restored_from_a_copy(

@@ -15,7 +15,7 @@ from tests.support.doc_pages import read_commands_inline
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(420)]
 
-DOCUMENTED_COMMANDS = read_commands_inline("docs/promises.md", "python -m playground.faults")
+DOCUMENTED_COMMANDS = read_commands_inline("docs/contributing/promises.md", "python -m playground.faults")
 SAMPLE_FAULTS = (
     "killed after-add in 1 → 2, and is run again",
     "cancelled before-promote in a replacement",
@@ -29,7 +29,7 @@ SAMPLE_FAULTS = (
 
 @pytest.mark.ci
 def test_a_resize_survives_one_fault_of_each_kind(tmp_path: Path) -> None:
-    """The faults are selected with the option that docs/promises.md documents."""
+    """The faults are selected with the option that docs/contributing/promises.md documents."""
     try:
         tools.find_etcd()
     except tools.ToolMissing as reason:

@@ -1,4 +1,4 @@
-"""Test the table in docs/promises.md, in which each fault tests exactly one promise."""
+"""Test the table in docs/contributing/promises.md, in which each fault tests exactly one promise."""
 
 from __future__ import annotations
 

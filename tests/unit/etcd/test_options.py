@@ -81,5 +81,5 @@ def test_members_without_the_options_are_outdated() -> None:
 
 
 def test_manual_lists_every_option() -> None:
-    page = (ROOT / "docs/etcd-options.md").read_text()
+    page = (ROOT / "docs/reference/etcd-options.md").read_text()
     assert [name for name in SUPPORTED_OPTIONS if f"`{name}`" not in page] == []

@@ -19,7 +19,7 @@ def _raise_access_denied(*_: object) -> None:
 def test_delete_without_snapshot_is_refused_if_instance_lookup_is_denied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The permissions boundary of docs/security.md once lacked ec2:DescribeInstanceStatus."""
+    """The permissions boundary of docs/reference/security.md once lacked ec2:DescribeInstanceStatus."""
     world = FakeStack()
     members = world.create_cluster(3)
     world.etcd.down.update(member.id for member in world.etcd.members)

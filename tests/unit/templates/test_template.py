@@ -598,10 +598,15 @@ def test_every_function_s_errors_have_an_alarm() -> None:
 
 def test_every_alarm_notifies_topic_and_is_documented() -> None:
     topic = {"Fn::If": ["HasAlarmTopic", [{"Ref": "AlarmTopicArn"}], {"Ref": "AWS::NoValue"}]}
-    page = (ROOT / "docs/operations.md").read_text()
+    page = (ROOT / "docs/incidents/README.md").read_text()
     for name, alarm in collect_alarms().items():
         assert alarm["AlarmActions"] == alarm["OKActions"] == topic
-        assert f"\n| `{name}` |" in page
+        (row,) = re.findall(rf"^\| `{name}` \|.*", page, re.MULTILINE)
+        named_pages = re.findall(
+            r"etcd-resize help docs/incidents/(\S+\.md)", alarm["AlarmDescription"]["Fn::Sub"]
+        )
+        assert named_pages, name
+        assert {*named_pages} == {*re.findall(r"\]\(([^)#]+)", row)}, name
 
 
 def test_dashboard_shows_only_existing_metrics() -> None:

@@ -2,7 +2,7 @@
 # Serve one connection of the Lambda functions: read the request, authenticate it, and run its script in commands/.
 #
 # systemd starts this script as root for each connection, which is its standard input and output.
-# docs/agent-protocol.md describes the protocol, and instance/agent.py is the other side.
+# docs/contributing/agent-protocol.md describes the protocol, and instance/agent.py is the other side.
 cd "${0%/*}" || exit 1
 . ./lib/common.sh
 . ./lib/authentication.sh

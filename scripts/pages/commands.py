@@ -1,0 +1,75 @@
+"""Generate docs/reference/commands.md from the command's argument parser: ``make commands``.
+
+commands.md.in has the introduction, and a section for each subcommand about which the parser does not say enough.
+The page does not use argparse's formatter, whose output differs between versions of Python.
+"""
+
+# ruff: noqa: SLF001 - argparse has no public way to list the arguments of a parser
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.manual import COMMANDS_PAGE
+from etcd_resize_cli.subcommands.parsers import SubcommandParser
+from playground.host.tools import ROOT
+
+PAGE_FILE = ROOT / COMMANDS_PAGE
+NOTES_FILE = Path(__file__).with_name("commands.md.in")
+
+
+def render_page() -> str:
+    """Return the Markdown text of the page. Raise ValueError if the notes describe an unknown subcommand."""
+    introduction, *parts = re.split(r"(?m)^@ (.+)\n", NOTES_FILE.read_text(encoding="utf-8"))
+    notes = dict(zip(parts[::2], parts[1::2], strict=True))
+    root = build_parser()
+    global_options = {option for action in root._actions for option in action.option_strings}
+    blocks = [introduction, _render_arguments(root._actions)]
+    subcommands = dict(iter_subcommands(root))
+    deploy_options = _render_arguments(
+        [action for action in subcommands["deploy"]._actions if {*action.option_strings} - global_options]
+    )
+    for name, parser in subcommands.items():
+        arguments = [action for action in parser._actions if global_options.isdisjoint(action.option_strings)]
+        heading = f"{'###' if ' ' in name else '##'} {name}"
+        items = _render_arguments(arguments)
+        if name != "deploy":
+            items = items.replace(deploy_options, "- the options of [`deploy`](#deploy)")
+        blocks += [heading, parser.description or "", items, notes.pop(name, "")]
+    if notes:
+        raise ValueError(f"{NOTES_FILE.name} describes unknown subcommands: {', '.join(notes)}")
+    return "\n\n".join(block.strip() for block in blocks if block) + "\n"
+
+
+def iter_subcommands(parser: argparse.ArgumentParser) -> Iterator[tuple[str, SubcommandParser]]:
+    """Yield the name and the parser of each subcommand, followed by its actions, such as ``client add``."""
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, subparser in action.choices.items():
+                subparser.load_arguments()
+                yield name, subparser
+                yield from ((f"{name} {word}", nested) for word, nested in iter_subcommands(subparser))
+
+
+def _render_arguments(actions: list[argparse.Action]) -> str:
+    """Return one list item for each argument that ``--help`` shows, with the positional arguments first."""
+    return "\n".join(
+        f"- `{_format_invocation(action)}`: {(action.help or '') % vars(action)}".removesuffix(": ")
+        for action in sorted(actions, key=lambda action: bool(action.option_strings))
+        if action.help != argparse.SUPPRESS and not isinstance(action, argparse._SubParsersAction)
+    )
+
+
+def _format_invocation(action: argparse.Action) -> str:
+    """Return an argument as the user writes it, such as ``--wait SECONDS`` or ``[MEMBER ...]``."""
+    value = action.metavar or "|".join(action.choices or ()) or action.dest.upper()
+    pattern = {0: "", "?": "[{}]", "*": "[{} ...]", "+": "{} ...", None: "{}"}[action.nargs]
+    return f"{', '.join(action.option_strings)} {pattern.format(value)}".strip()
+
+
+if __name__ == "__main__":
+    PAGE_FILE.write_text(render_page(), encoding="utf-8")

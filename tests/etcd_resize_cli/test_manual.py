@@ -1,0 +1,79 @@
+"""Test ``etcd-resize help``, and the messages that lead to it."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.manual import FORWARDING_TITLE, extract_section, load_manual
+from etcd_resize_cli.subcommands import status as status_command
+from tests.support.doc_pages import read_command_blocks
+
+((LIST_COMMAND, PAGE_COMMAND, SECTION_COMMAND),) = read_command_blocks("docs/README.md")["Manual"]
+
+
+@pytest.mark.parametrize(
+    ("command", "heading"),
+    [
+        (PAGE_COMMAND, "# Lost quorum"),
+        (SECTION_COMMAND, "## Renewal"),
+        ("etcd-resize help docs/lost-quorum.md", "# Repair by hand"),
+        ("etcd-resize help docs/patroni.md#the-safe-order", "## The safe order"),
+        ("etcd-resize help docs/operations.md#disk-full.", "# Disk full"),
+        ("etcd-resize help tls#section-of-a-later-release", "# TLS"),
+        ("etcd-resize help repair", "## repair"),
+    ],
+)
+def test_help_prints_a_topic_although_the_aws_profile_does_not_exist(
+    command: str, heading: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("AWS_PROFILE", "does-not-exist")
+    assert main(command.split()[1:]) == 0
+    assert capsys.readouterr().out.splitlines()[0] == heading
+
+
+def test_list_has_a_topic_for_each_page_and_each_printed_link_is_a_topic(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert main(LIST_COMMAND.split()[1:]) == 0
+    manual, topics = load_manual(), re.findall(r"(?m)^  (\S+)", capsys.readouterr().out)
+    assert {manual.resolve_topic(topic)[0] for topic in topics} == {
+        path for path, text in manual.pages.items() if not text.startswith(FORWARDING_TITLE)
+    }
+    links = {
+        link for topic in topics for link in re.findall(r"\]\(help (\S+?)\)", manual.format_topic(topic))
+    }
+    assert len(links) > len(topics)
+    for path, anchor in map(manual.resolve_topic, links):
+        assert not anchor or extract_section(manual.pages[path], anchor)
+
+
+@pytest.mark.parametrize(
+    ("topic", "advice"),
+    [("lost-qourum", "Do you mean lost-quorum"), ("../pyproject.toml", "list all topics"), ("#", "list all")],
+)
+def test_unknown_topic_fails_with_advice(topic: str, advice: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", topic]) == 1
+    output = capsys.readouterr()
+    assert not output.out
+    assert advice in output.err
+
+
+def test_section_includes_its_subsections_and_comments_in_code() -> None:
+    section = "## First (one)\n\n```\n# comment\n```\n\n### Detail\n\ntext"
+    assert extract_section(f"# Title\n\n{section}\n\n## Second\n", "first-one") == section
+
+
+def test_error_that_names_a_page_ends_with_the_command_that_prints_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fail_as_an_old_stack(*_: object) -> int:
+        raise CommandError("make room as docs/operations.md#disk-full says")
+
+    monkeypatch.setattr(status_command, "run", fail_as_an_old_stack)
+    assert main(["status"]) == 1
+    assert main(capsys.readouterr().err.partition("run: etcd-resize ")[2].split()) == 0
+    assert capsys.readouterr().out.startswith("# Disk full")

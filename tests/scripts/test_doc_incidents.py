@@ -1,0 +1,24 @@
+"""Check that the page of each incident answers an operator's questions in the same order."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from playground.host.tools import ROOT
+
+SUPPORTING_PAGES = {"README", "after-recovery", "patroni-recovery", "manual-repair"}
+"""The index, and the procedures to which several incidents lead."""
+INCIDENT_PAGES = [
+    page for page in sorted(ROOT.glob("docs/incidents/*.md")) if page.stem not in SUPPORTING_PAGES
+]
+SECTIONS = ["What can be lost", "Check the result", "If the command refuses"]
+
+
+@pytest.mark.parametrize("page", INCIDENT_PAGES, ids=lambda page: page.stem)
+def test_page_starts_with_a_command_and_has_the_standard_sections(page: Path) -> None:
+    text = page.read_text(encoding="utf-8")
+    assert re.search(r"(etcd-resize|etcdctl) [a-z]", text.partition("\n## ")[0])
+    assert [title for title in re.findall(r"(?m)^## (.+)", text) if title in SECTIONS] == SECTIONS
