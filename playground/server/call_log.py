@@ -1,15 +1,13 @@
-"""Record each AWS API call of a function, and reject the calls that its permissions boundary denies.
+"""Record each AWS API call that is made with a role, and reject the calls that the role does not allow.
 
 `cloud/calls.jsonl` has one call per line, with these fields:
 
-    by         The function's access key, which is its account number. Calls with other keys are not recorded.
-    action     The IAM action, such as `s3:PutObject`.
-    resource   The ARN of the resource.
-    context    The condition keys of the call that a policy of this project could use.
+    role          The name of the caller's role. The calls of administrators are not recorded.
+    permissions   The permissions that the call needs, each with its action, resource ARN and condition keys.
+    denial        IAM's error message, or an empty string if the call was allowed.
 
 As in IAM, a request to a presigned URL or a presigned POST counts as a call of the function that signed it. This
-covers the instances, which have no credentials of their own. The session token identifies the role that signed a
-request.
+covers the instances, which have no credentials of their own.
 """
 
 from __future__ import annotations
@@ -17,13 +15,15 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 from urllib.parse import parse_qs
 
 from playground.host.journal import Journal
-from playground.server import boundaries, function_environment, parts
-from playground.server.boundaries import Permission
+from playground.server import authorization, parts
+from playground.server.authorization import Permission, Session
+from playground.server.stack import Record
 
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -36,6 +36,8 @@ SIGV4_CREDENTIAL_PATTERN = re.compile(
 """The credential scope of Signature Version 4
 (https://docs.aws.amazon.com/IAM/latest/UserGuide/create-signed-request.html)."""
 FUNCTION_ACCESS_KEY_PATTERN = re.compile(r"\d{12}")
+DEFAULT_ACCOUNT = "000000000000"
+S3_ARN_PREFIX = "arn:aws:s3:::"
 FORM_CONTENT_TYPE, JSON_CONTENT_TYPE = "application/x-www-form-urlencoded", "application/x-amz-json-1.1"
 MULTIPART_CONTENT_TYPE = "multipart/form-data"
 FORM_FIELD_PATTERN = re.compile(rb'; name="([^"]+)"\r\n\r\n([^\r]*)\r\n')
@@ -53,72 +55,65 @@ EC2_RESOURCE_TYPE_BY_ID_PREFIX = {
 
 @dataclass(frozen=True)
 class Request:
-    """An HTTP request that a function has signed."""
+    """An HTTP request that is signed with the credentials of a role."""
 
     account: str
     region: str
     service: str
-    token: str
-    """The session token."""
+    session: Session
     method: str
     path: str
     headers: Mapping[str, str]
     query: Mapping[str, list[str]]
     body: bytes
-    """The body of a form or of a JSON request. It is empty for the upload of an S3 object."""
+    """The body, unless it is an S3 object or the event of a Lambda function, which can be large."""
 
-    @property
+    @cached_property
     def form(self) -> dict[str, list[str]]:
         """Return the form fields in the body of an AWS Query API request.
 
-        The result is empty for a JSON request or an S3 request.
+        The result is empty for any other request.
         """
-        return {} if self.body.startswith(b"{") or self.service == "s3" else parse_qs(self.body.decode())
+        is_form = self.headers.get("content-type", "").startswith(FORM_CONTENT_TYPE)
+        return parse_qs(self.body.decode()) if is_form else {}
 
 
 class CallLogMiddleware:
-    """ASGI middleware that records and authorizes the API calls of functions."""
+    """ASGI middleware that records and authorizes the API calls of roles."""
 
     def __init__(self, app: App, journal: Journal) -> None:
         self._app, self._journal = app, journal
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        """Log and authorize each request that a Lambda function has signed.
-
-        A request that the function's permissions boundary denies gets an error response. All other requests are
-        passed to the wrapped application.
-        """
+        """Send an error response if the caller's role denies the request, and pass any other request on."""
         if scope["type"] == "http":
-            receive, request = await _parse_request_if_signed_by_function(scope, receive)
+            receive, request = await _parse_request_if_signed_by_role(scope, receive)
             if request and (denial := self._log_and_authorize_call(request)):
                 await _send_access_denied_response(request, denial, receive, send)
                 return
         await self._app(scope, receive, send)
 
     def _log_and_authorize_call(self, request: Request) -> str:
-        """Log an API call, and check it against the permissions boundary of the caller's role.
+        """Log an API call, and check it against the policies of the caller's role.
 
         Return IAM's error message if the call is denied, or an empty string if it is allowed.
         """
         with parts.request_scope(request.account, request.region):
-            call = _derive_main_permission(request)
-            what = f"{request.method} {request.path}"
-            self._journal.write("call", by=request.account, what=what, **asdict(call))
-            role = function_environment.find_role_arn(request.token)
-            if role is None:  # Tests also use an account number as their access key.
-                return ""
-            return boundaries.find_denial_message(
-                role, request.region, _list_required_permissions(request, call)
-            )
+            permissions = [*_list_required_permissions(request)]
+            denial = authorization.find_denial_message(request.session, permissions)
+        self._journal.write(
+            "call", role=request.session.role_name, permissions=[*map(vars, permissions)], denial=denial
+        )
+        return denial
 
 
-async def _parse_request_if_signed_by_function(
+async def _parse_request_if_signed_by_role(
     scope: Message, receive: Receive
 ) -> tuple[Receive, Request | None]:
-    """Parse an HTTP request if a Lambda function has signed it.
+    """Parse an HTTP request if it is signed with the credentials of a role.
 
     Return a new ASGI `receive` callable and the parsed request. The callable replays any part of the body that was
-    read here. The parsed request is None if no Lambda function has signed the request.
+    read here. The parsed request is None if the caller has not assumed a role.
     """
     headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
     query = parse_qs(scope["query_string"].decode(), keep_blank_values=True)
@@ -135,50 +130,78 @@ async def _parse_request_if_signed_by_function(
     credential = SIGV4_CREDENTIAL_PATTERN.search(
         fields.get("authorization") or fields.get("x-amz-credential", "")
     )
-    if not credential or not FUNCTION_ACCESS_KEY_PATTERN.fullmatch(credential["key"]):
+    session = authorization.find_session(fields.get("x-amz-security-token", ""))
+    if not credential or not session:
         return receive, None
+    key, region, service = credential.group("key", "region", "service")
+    account = key if FUNCTION_ACCESS_KEY_PATTERN.fullmatch(key) else DEFAULT_ACCOUNT
     body = b""
-    if content_type.startswith((FORM_CONTENT_TYPE, JSON_CONTENT_TYPE)):
+    if service not in {"lambda", "s3"} or "delete" in query:
         receive, body = await _buffer_request_body(receive)
-    account, region, service = credential.group("key", "region", "service")
-    token = fields.get("x-amz-security-token", "")
-    return receive, Request(account, region, service, token, method, path, headers, query, body)
+    return receive, Request(account, region, service, session, method, path, headers, query, body)
 
 
 def _derive_main_permission(request: Request) -> Permission:
-    """Return the main IAM permission that a request needs, with its action, resource ARN and condition keys."""
-    service, form, account = request.service, request.form, request.account
+    """Return the action and the resource ARN of a request, without condition keys."""
+    service = request.service
     arguments = (service, request.method, request.path, request.headers, request.body)
-    action = parts.iam_actions.extract_iam_action(*arguments, request.query) or ""
+    action = parts.iam_actions.extract_iam_action(*arguments, request.query)
+    if not action:  # ministack knows neither all services nor CloudWatch's protocol.
+        operation = re.split(r"[./]", request.headers.get("x-amz-target", request.path))[-1]
+        action = f"{parts.iam_actions.SERVICE_TO_IAM_NAMESPACE.get(service, service)}:{operation}"
     resource = parts.iam_actions.extract_resource_arn(
-        *arguments, {**request.query, **form}, request.region, account
+        *arguments, {**request.query, **request.form}, request.region, request.account
     )
-    context = {"s3:prefix": request.query["prefix"][0]} if "prefix" in request.query else {}
-    if service == "secretsmanager":
-        _, secret = parts.find_secret(json.loads(request.body)["SecretId"])
-        resource = secret["ARN"] if secret else resource
-    if service == "ssm":
-        tags = parts.ssm._tags.get(resource, {})
-        context |= {f"aws:ResourceTag/{key}": value for key, value in tags.items()}
-        # The ARN of a public parameter has no account number.
-        resource = resource.replace(f":{account}:parameter/aws/service/", "::parameter/aws/service/")
-    instance = form.get("InstanceId", form.get("InstanceId.1", [""]))[0]
-    if service == "ec2":
-        context |= _get_tag_condition_keys(instance or form.get("NetworkInterfaceId", [""])[0])
-    if service == "ec2" and instance:
-        resource = f"arn:aws:ec2:{request.region}:{account}:instance/{instance}"
-        context |= _get_attribute_condition_keys(form)
-    return Permission(action, resource, context)
+    return Permission(action, resource)
 
 
-def _list_required_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+def _list_required_permissions(request: Request) -> Iterator[Permission]:
     """Yield every permission that AWS checks for a request."""
-    if request.service == "ec2":
-        yield from _list_ec2_permissions(request, call)
-    elif call.action != "sts:GetCallerIdentity":  # No policy can deny this action.
-        yield call
-    if request.service == "s3":
-        yield from _list_additional_s3_permissions(request, call)
+    call = _derive_main_permission(request)
+    match request.service:
+        case "cloudformation":
+            yield from _list_cloudformation_permissions(request, call)
+        case "ec2":
+            yield from _list_ec2_permissions(request, call)
+        case "s3":
+            yield from _list_s3_permissions(request, call)
+        case "ssm":
+            yield from _list_ssm_permissions(request, call)
+        case "route53":
+            body = request.body.decode()
+            context = {
+                "route53:ChangeResourceRecordSetsActions": re.findall(r"<Action>(\w+)<", body),
+                "route53:ChangeResourceRecordSetsRecordTypes": re.findall(r"<Type>(\w+)<", body),
+            }
+            yield replace(call, context=context)
+        case "events":  # Unlike ministack, AWS leaves the default event bus out of a rule's ARN.
+            yield replace(call, resource=call.resource.replace(":rule/default/", ":rule/"))
+        case "lambda" if "find" in request.query:  # ministack mistakes GetLayerVersionByArn for ListLayers.
+            yield Permission("lambda:GetLayerVersion", request.query["Arn"][0])
+        case _ if call.action != "sts:GetCallerIdentity":  # No policy can deny this action.
+            yield call
+
+
+def _list_cloudformation_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+    """Yield the permissions for the stack of a CloudFormation request, and for the service role that it passes."""
+    if call.resource == "*" and "ChangeSetName" in request.form:
+        _, change_set = parts.changesets._find_change_set(request.form["ChangeSetName"][0], "")
+        call = replace(call, resource=change_set["StackId"]) if change_set else call
+    yield call
+    for role in request.form.get("RoleARN", ()):
+        yield Permission("iam:PassRole", role, {"iam:PassedToService": "cloudformation.amazonaws.com"})
+
+
+def _list_ssm_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+    """Yield the permissions for each parameter that an SSM request names, with its tags as condition keys."""
+    arguments, prefix = json.loads(request.body), f"arn:aws:ssm:{request.region}:{request.account}:parameter/"
+    for arn in [prefix + name.lstrip("/") for name in arguments.get("Names", ())] or [call.resource]:
+        context = {f"aws:ResourceTag/{key}": value for key, value in parts.ssm._tags.get(arn, {}).items()}
+        # The ARN of a public parameter has no account number.
+        resource = arn.replace(f":{request.account}:parameter/aws/service/", "::parameter/aws/service/")
+        yield Permission(call.action, resource, context)
+        if "Tags" in arguments:
+            yield Permission("ssm:AddTagsToResource", resource, context)
 
 
 def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission]:
@@ -201,7 +224,8 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
         if (resource_type := EC2_RESOURCE_TYPE_BY_ID_PREFIX.get(identifier.partition("-")[0]))
     ]
     if call.action == "ec2:CreateVpcEndpoint":
-        permissions.append(Permission(call.action, f"{prefix}:vpc-endpoint/*"))
+        actions = [call.action, *(["ec2:CreateTags"] if "TagSpecification.1.Tag.1.Key" in form else [])]
+        permissions += [Permission(action, f"{prefix}:vpc-endpoint/*") for action in actions]
     return permissions or [call]
 
 
@@ -219,24 +243,46 @@ def _get_attribute_condition_keys(form: Mapping[str, list[str]]) -> dict[str, st
     }
 
 
-def _list_additional_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
-    """Yield the IAM permissions that an S3 request needs in addition to its main action.
+def _list_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+    """Yield the IAM permissions that an S3 request needs.
 
-    These cover the source object of a copy, and the KMS keys with which S3 encrypts or decrypts the object.
+    Besides the main action, these cover the source of a copy, and the KMS keys that S3 uses for the caller. S3 reveals
+    that an object is missing only to a caller who may list the bucket. It reports a missing bucket to every caller.
     """
+    if call.resource != "*" and not _find_bucket(call.resource) and call.action != "s3:CreateBucket":
+        return
+    if call.action == "s3:DeleteObject" and b"<VersionId>" in request.body.partition(b"</Object>")[0]:
+        call = replace(call, action="s3:DeleteObjectVersion")
     checks = parts.iam_actions.s3_additional_checks(
         request.method, request.path, request.headers, request.body, request.query
     )
-    additional = [Permission(action, resource) for action, resource in checks]
-    yield from additional
-    if key := parts.kms._resolve_key(request.headers.get(KMS_KEY_HEADER)):
-        yield Permission("kms:GenerateDataKey", key["Arn"])
-    for permission in (call, *additional):
-        if permission.action == "s3:GetObject" and request.method != "HEAD":
-            bucket, _, name = permission.resource.removeprefix("arn:aws:s3:::").partition("/")
-            stored = (parts.s3._buckets.get(bucket) or {}).get("objects", {}).get(name, {})
-            if key := parts.kms._resolve_key(stored.get("preserved_headers", {}).get(KMS_KEY_HEADER)):
-                yield replace(permission, action="kms:Decrypt", resource=key["Arn"])
+    for permission in (call, *(Permission(action, resource) for action, resource in checks)):
+        yield permission
+        if permission.action == "s3:GetObject":
+            bucket_arn, _, name = permission.resource.partition("/")
+            stored = _find_bucket(bucket_arn).get("objects", {}).get(name)
+            if stored is None:
+                yield Permission("s3:ListBucket", bucket_arn)
+            elif request.method != "HEAD":
+                headers = stored.get("preserved_headers", {})
+                yield from _list_kms_permissions("kms:Decrypt", permission.resource, headers)
+    if call.action == "s3:PutObject":
+        yield from _list_kms_permissions("kms:GenerateDataKey", call.resource, request.headers)
+        if "if-match" in request.headers:
+            yield replace(call, action="s3:GetObject")
+
+
+def _list_kms_permissions(action: str, object_arn: str, headers: Mapping[str, str]) -> Iterator[Permission]:
+    """Yield the permission for the KMS key that an S3 object's headers name, if they name one."""
+    if key := parts.kms._resolve_key(headers.get(KMS_KEY_HEADER)):
+        context = {"aws:ViaAWSService": "true", "kms:EncryptionContext:aws:s3:arn": object_arn}
+        yield Permission(action, key["Arn"], context)
+
+
+def _find_bucket(location: str) -> Record:
+    """Return the bucket that an ARN or a path names, in any account, or an empty dictionary if it is missing."""
+    wanted = location.removeprefix(S3_ARN_PREFIX).lstrip("/").partition("/")[0]
+    return next((bucket for (_, name), bucket in list(parts.s3._buckets._data.items()) if name == wanted), {})
 
 
 async def _send_access_denied_response(request: Request, message: str, receive: Receive, send: Send) -> None:
@@ -246,7 +292,7 @@ async def _send_access_denied_response(request: Request, message: str, receive: 
     """
     while (await receive()).get("more_body"):
         pass
-    codes = {"ec2": "UnauthorizedOperation", "ssm": "AccessDeniedException"}
+    codes = {"ec2": "UnauthorizedOperation", "logs": "AccessDeniedException", "ssm": "AccessDeniedException"}
     status, headers, body = parts.iam_actions.access_denied_response(
         request.service,
         "",
@@ -256,22 +302,12 @@ async def _send_access_denied_response(request: Request, message: str, receive: 
         message=message,
         headers=request.headers,
     )
-    if request.service == "s3":
-        headers = {**headers, **_build_bucket_region_header(request.path.strip("/"))}
+    if request.service == "s3":  # S3 names the bucket's region even when it denies a request.
+        region = _find_bucket(request.path).get("region") or parts.get_region()
+        headers = {**headers, "x-amz-bucket-region": region}
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": b"" if request.method == "HEAD" else body})
-
-
-def _build_bucket_region_header(bucket: str) -> dict[str, str]:
-    """Return the header `x-amz-bucket-region` for a bucket, or an empty dictionary if the bucket is missing.
-
-    S3 sends this header even when it denies a request.
-    """
-    for (_, name), record in list(parts.s3._buckets._data.items()):
-        if name == bucket:
-            return {"x-amz-bucket-region": record.get("region") or parts.get_region()}
-    return {}
 
 
 async def _buffer_request_body(receive: Receive) -> tuple[Receive, bytes]:

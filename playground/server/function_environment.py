@@ -12,7 +12,7 @@ import ipaddress
 import os
 from functools import cache
 
-from playground.server import parts, routing
+from playground.server import authorization, parts, routing
 from playground.server.stack import Record
 
 UNREACHABLE_ADDRESS = "127.0.0.1:1"
@@ -21,20 +21,12 @@ LONG_SESSION_TOKEN = base64.b64encode(hashlib.shake_128(b"session").digest(3072)
 """A session token of 4,096 characters that compresses no better than a real one."""
 TYPICAL_TOKEN_LENGTH = 1200
 """The typical length of Lambda's session tokens. Releases up to 0.5 do not work with much longer tokens."""
-ROLE_PREFIX_LENGTH = 16
-"""How many characters at the start of a token identify its role."""
-
-_role_by_token: dict[str, str] = {}
-"""The ARN of the role of each token that was issued."""
+SESSION_PREFIX_LENGTH = 16
+"""How many characters at the start of a token identify its session."""
 
 
-def find_role_arn(token: str) -> str | None:
-    """Return the ARN of the role for which a session token was issued, or None if the token is unknown."""
-    return _role_by_token.get(token)
-
-
-def issue_session_token(role: str, code: bytes, event: object = None) -> str:
-    """Return a fake session token for a Lambda function's role, and remember which role the token belongs to.
+def issue_session_token(function: Record, code: bytes, event: object = None) -> str:
+    """Return a fake session token for a Lambda function, and register the session of the function's role.
 
     The token has 4,096 characters. It is shorter if the function or the template of the event's stack belongs to
     release 0.5 or earlier. The function's release is detected from ``code``, its zip file, which contains the names
@@ -47,9 +39,12 @@ def issue_session_token(role: str, code: bytes, event: object = None) -> str:
             and "UserData1" not in stack["_template"]["Resources"]
             for stack in list(parts.stacks._data.values())
         )
-    prefix = base64.b64encode(hashlib.sha256(role.encode()).digest()).decode()[:ROLE_PREFIX_LENGTH]
-    token = prefix + LONG_SESSION_TOKEN[ROLE_PREFIX_LENGTH : TYPICAL_TOKEN_LENGTH if is_legacy else None]
-    _role_by_token[token] = role
+    session = authorization.Session(function["Role"].rpartition("/")[2], function["FunctionArn"])
+    prefix = base64.b64encode(hashlib.sha256(repr(session).encode()).digest()).decode()[
+        :SESSION_PREFIX_LENGTH
+    ]
+    token = prefix + LONG_SESSION_TOKEN[SESSION_PREFIX_LENGTH : TYPICAL_TOKEN_LENGTH if is_legacy else None]
+    authorization.function_sessions[token] = session
     return token
 
 

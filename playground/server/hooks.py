@@ -19,7 +19,7 @@ from urllib.parse import parse_qs
 from playground.machines import images
 from playground.server import (
     alarms,
-    boundaries,
+    authorization,
     function_environment,
     limits,
     nat,
@@ -109,7 +109,7 @@ def install_engine(engine: Engine) -> None:
     _patch_nested_template_urls()
     _patch_name_truncation()
     service_roles.install_service_roles()
-    boundaries.install_permissions_boundaries()
+    authorization.install_permissions_boundaries()
     _install_long_polling_and_authorization()
 
 
@@ -725,7 +725,7 @@ def install_function_networks_and_tokens(cold_start_file: Path) -> None:
         process.environment = function_environment.build_network_restriction_variables(config)
         function_variables = config.get("Environment", {}).get("Variables", {})
         process.token = getattr(process, "token", None) or function_environment.issue_session_token(
-            config["Role"], process.code_zip
+            config, process.code_zip
         )
         function_variables = {**function_variables, "SESSION_TOKEN": process.token}
         process.config = {
@@ -743,9 +743,7 @@ def install_function_networks_and_tokens(cold_start_file: Path) -> None:
             and process.func_name in cold_start_file.read_text(encoding="utf-8").split()
         )
         previous_settings = (getattr(process, "environment", None), getattr(process, "token", None))
-        process.token = function_environment.issue_session_token(
-            process.config["Role"], process.code_zip, event[0]
-        )
+        process.token = function_environment.issue_session_token(process.config, process.code_zip, event[0])
         if is_cold or previous_settings != (
             function_environment.build_network_restriction_variables(process.config),
             process.token,
@@ -783,7 +781,7 @@ def accept_session_tokens() -> None:
     validate = parts.iam_evaluator._validate_session_token
 
     def validate_token(expected: str | None, supplied: object) -> Any:
-        return None if function_environment.find_role_arn(str(supplied)) else validate(expected, supplied)
+        return None if authorization.find_session(str(supplied)) else validate(expected, supplied)
 
     parts.iam_evaluator._validate_session_token = validate_token
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -18,7 +17,7 @@ from playground.load.world import World
 from playground.machines import archives, images
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_calls
+from tests.support.permissions import Call, Role
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 
@@ -50,7 +49,7 @@ def test_all_members_get_a_newer_image_automatically(
 ) -> None:
     world = new_world(playground, "patched")
     world.resize(3)
-    begin, desk = time.time(), DocShell(world, tmp_path)
+    desk = DocShell(world, tmp_path)
     # A warm function caches image information for an hour.
     with world.inject_fault("cold", "patched-etcd-health"):
         candidate = fetch_health_report(world)["members"][0]
@@ -76,7 +75,7 @@ def test_all_members_get_a_newer_image_automatically(
             world.wait_for_healthy_voters(3)
             assert world.list_member_names() == ["patched-1", "patched-2", "patched-3"]
             assert playground.get_stack_parameters("patched")["AutomaticReplacement"] == "1-all"
-            roles = {name: Role.from_stack(playground, "patched", name) for name in FUNCTIONS_BY_ROLE}
+            health_role = Role.from_stack(playground, "patched", "Health")
             desk.deploy(
                 PIN_IMAGE_COMMANDS, {"ami-0123456789abcdef0": NEWER_IMAGE, "/etcd/image": "/patched/image"}
             )
@@ -87,14 +86,7 @@ def test_all_members_get_a_newer_image_automatically(
             (NEWER_IMAGE, "")
         }
 
-    image_parameter = "parameter/patched/image"  # The recorded calls lack this parameter's tag.
-    requests = [
-        call for call in read_aws_calls(playground, begin) if not call.resource.endswith(image_parameter)
-    ]
-    assert [
-        call for call in requests if not any(role.find_allowing_grants(call) for role in roles.values())
-    ] == []
-    assert_compromised_function_is_denied(roles["Health"])
+    assert_compromised_function_is_denied(health_role)
 
 
 @pytest.mark.long

@@ -32,7 +32,6 @@ from tests.support.clients import (
 )
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
 from tests.support.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
@@ -124,16 +123,6 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     assert_expiry_is_reported(world, desk)
     assert_kubernetes_and_patroni_log_in(desk, bystander)
 
-    roles = [Role.from_stack(playground, "apps", name) for name in FUNCTIONS_BY_ROLE]
-    certificate_calls = [
-        call
-        for call in read_aws_calls(playground, begin)
-        if re.search("/apps/(client/|.*/clients.json)", call.resource)
-    ]
-    assert certificate_calls
-    assert [
-        call for call in certificate_calls if not any(role.find_allowing_grants(call) for role in roles)
-    ] == []
     assert find_files_containing(playground, [new.key.splitlines()[-2]], begin) == []
 
 

@@ -12,7 +12,7 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_calls
+from tests.support.permissions import Call, Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 
@@ -123,16 +123,10 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
         world.wait_for_healthy_voters(3)
         assert [world.machines[0].instance, world.machines[2].instance] == [first.instance, third.instance]
 
-    requests = read_aws_calls(playground, begin)
-    roles = {name: Role.from_stack(playground, "heals", name) for name in FUNCTIONS_BY_ROLE}
-    assert [
-        call for call in requests if not any(role.find_allowing_grants(call) for role in roles.values())
-    ] == []
-    health = roles["Health"]
-    used = {grant.action for call in requests for grant in health.find_allowing_grants(call)}
-    assert {
-        grant.action for grant in health.allowed
-    } - used - ACTIONS_USED_BY_LAMBDA - ACTIONS_USED_AFTER_REPAIR == ACTIONS_USED_BY_CLOUDFORMATION
+    health = Role.from_stack(playground, "heals", "Health")
+    used = {call.action for call in read_aws_calls(playground, role=health.name)}
+    unused = {grant.action for grant in health.allowed} - used
+    assert unused - ACTIONS_USED_BY_LAMBDA - ACTIONS_USED_AFTER_REPAIR == ACTIONS_USED_BY_CLOUDFORMATION
     assert_compromised_function_is_denied(health, first.instance)
 
 

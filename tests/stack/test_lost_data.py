@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +15,6 @@ from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import machines
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -58,9 +56,8 @@ def test_single_member_without_its_data_does_not_start_a_new_cluster(
 
 def assert_stopped_cluster_is_not_deleted(world: World, desk: DocShell) -> None:
     """Stop the instance, and assert that deletion is refused because no final snapshot can be taken."""
-    playground, begin = world.playground, time.time()
+    playground = world.playground
     instance, ec2 = world.machines[0].instance, playground.client("ec2")
-    role = Role.from_stack(playground, world.stack)
     ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": False})
 
     def try_stop_instance() -> bool:
@@ -79,11 +76,6 @@ def assert_stopped_cluster_is_not_deleted(world: World, desk: DocShell) -> None:
         f"cannot take the last snapshot, because instances are stopped: start {instance}"
         in world.failure_reason
     )
-    requests = [
-        call for call in read_aws_calls(playground, begin) if call.action == "ec2:DescribeInstanceStatus"
-    ]
-    assert requests
-    assert all(map(role.find_allowing_grants, requests))
     ec2.start_instances(InstanceIds=[instance])
     assert_data_is_intact(world)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -16,7 +15,6 @@ from playground.load.world import World
 from tests.support.client_certificates import read_credentials, try_credentials_on_each_member
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -24,7 +22,6 @@ PAGE = read_command_blocks("docs/guides/snapshots.md")
 ((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]
 (BUCKET_POLICY_COMMANDS,) = PAGE["A bucket in another account"]
 (RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
-ROLES = ("Provider", "Maintenance", "Inside", "Health", "Network")
 
 
 class StaticClient:
@@ -70,7 +67,6 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
         ["export AWS_ACCESS_KEY_ID=222222222222", *CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
         substitutions,
     )
-    begin = time.time()
     lost.resize(1)
     desk.run_commands([DEPLOY_COMMAND])
     client = StaticClient(lost, tmp_path / "client")
@@ -81,11 +77,6 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     assert "The newest copy of a snapshot in another region or account is 0" in desk.run_commands(
         ["etcd-resize status"]
     )
-    roles = [Role.from_stack(playground, "far", name) for name in ROLES]
-    requests = read_aws_calls(playground, begin)
-    denied = {call.action for call in requests if not any(role.find_allowing_grants(call) for role in roles)}
-    # This is HeadBucket, whose error reveals the bucket's region.
-    assert denied == {"s3:ListBucket"}
     simulate_region_loss(lost)
 
     restored = new_world(playground.with_region("eu-west-1"), "far")

@@ -8,7 +8,6 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(400)]
 
@@ -34,10 +33,6 @@ def test_pasted_values_are_normalized_and_a_long_document_is_read_from_a_bucket(
         BaseUserData="s3://shop-files/machines.yaml",
     )
     assert playground.get_outputs("pasted")["Domain"] == "pasted.internal"
-    (read,) = [
-        call for call in read_aws_calls(playground) if call.resource.endswith("shop-files/machines.yaml")
-    ]
-    assert Role.from_stack(playground, "pasted").find_allowing_grants(read)
     s3.delete_object(Bucket="shop-files", Key="machines.yaml")
     world.resize(2)
     world.wait_for_healthy_voters(2)

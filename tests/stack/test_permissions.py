@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Role, read_aws_calls
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Role, read_denials
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 
 ONLY_FOR_OLD_STACKS = "only in a stack that release 0.4 or an earlier one has created"
-ONLY_FOR_RECOVERY = "only for etcd-resize restore and repair; test_recovery.py compares their calls"
+ONLY_FOR_RECOVERY = "only for etcd-resize restore and repair"
 USED_BY_LAMBDA = (
     "Lambda does it with the role, to put the function into its subnets; the function's code may not"
 )
@@ -28,10 +27,10 @@ UNUSED_PERMISSIONS = {
     ("s3:AbortMultipartUpload", "/*/restore/*"): ONLY_FOR_RECOVERY,
     ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
+    ("s3:PutObject", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/may/stacks/may/restarts.json"): "only for a large database, as in test_kubernetes.py",
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
     ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
-    ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
@@ -64,7 +63,6 @@ Each key is an action and the objects to which it applies.
 def test_each_role_allows_exactly_the_calls_of_a_full_run(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
-    begin = time.time()
     world = new_world(playground, "may")
     world.resize(1)
     names = FUNCTIONS_BY_ROLE.keys() - {"Check"}  # test_snapshots.py tests that role.
@@ -73,51 +71,22 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
     instance = world.machines[0].instance
     world.resize(2)
     playground.invoke_function("may", "Provider", {"renew": True})
-    before, requests = read_aws_calls(playground, begin), {}
-    for name, actions in {"Health": [""], "Maintenance": ["snapshot", "defragment"]}.items():
-        since = time.time()
-        # The health check writes its history only if that has changed, and a scheduled check may have come first.
-        playground.client("s3").delete_object(Bucket=bucket, Key="may/stacks/may/history.json")
-        # A warm function caches image information for an hour.
-        with world.inject_fault("cold", "may-etcd-health"):
-            for action in actions:
-                playground.invoke_function("may", f"Watch/Cluster{name}", {"action": action})
-        requests[name] = read_aws_calls(playground, since)
-    since = time.time()
-    playground.invoke_function("may", "ClusterHealth")
-    pass_on = Role.from_stack(playground, "may", "PassOn")
-    assert (
-        len([call for call in read_aws_calls(playground, since) if pass_on.find_allowing_grants(call)]) == 1
-    )
-    since = time.time()
+    # The health check writes its history only if that has changed, and a scheduled check may have come first.
+    playground.client("s3").delete_object(Bucket=bucket, Key="may/stacks/may/history.json")
+    playground.invoke_function(
+        "may", "ClusterHealth"
+    )  # This function forwards the call to the health function.
+    for action in ("snapshot", "defragment"):
+        playground.invoke_function("may", "Watch/ClusterMaintenance", {"action": action})
     world.resize(1)
+    assert [denial for role in roles.values() for denial in read_denials(playground, role.name)] == []
     world.delete()
-    requests["Provider"] = [*before, *read_aws_calls(playground, since)]
-    requests["Network"] = requests["Provider"]
-    requests["Inside"] = [
-        call for call in requests["Maintenance"] if not roles["Maintenance"].find_allowing_grants(call)
-    ]
     for name, role in roles.items():
-        # The recorded calls include those of Inside, which the others invoke, and of scheduled health reports.
-        other_roles = (
-            "Health",
-            "Inside",
-            *(("Provider", "Network") if name in {"Provider", "Network"} else ()),
-        )
-        candidate_roles = (role, *(roles[other] for other in other_roles))
-        assert [
-            call
-            for call in requests[name]
-            if not any(statement.find_allowing_grants(call) for statement in candidate_roles)
-        ] == [], name
-        used = {grant for call in requests[name] for grant in role.find_allowing_grants(call)}
         unused = {
-            (grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed if grant not in used
+            (grant.action, _get_grant_scope(grant, bucket)) for grant in role.find_unused_grants(playground)
         }
         granted = {(grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed}
-        # Health lists the bucket to find the newest snapshot, and Provider to find stacks for certificate renewal.
-        used_listings = {("s3:ListBucket", "")} if name in {"Health", "Provider"} else set()
-        assert unused == (UNUSED_PERMISSIONS.keys() & granted) - used_listings, name
+        assert unused == UNUSED_PERMISSIONS.keys() & granted, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -17,7 +16,6 @@ from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
@@ -48,7 +46,7 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
         (snapshot,) = shell.run_commands(["etcd-resize snapshot"]).split()
         etcd.delete_prefix("/config/")
         etcd.put(CHANGED, "confidential-new")
-        uri, confirmation, started_at = {EXAMPLE_SNAPSHOT_URI: snapshot}, f"{world.stack}\n", time.time()
+        uri, confirmation = {EXAMPLE_SNAPSHOT_URI: snapshot}, f"{world.stack}\n"
 
         printed = shell.run_commands([f"! {OVERWRITE_COMMANDS[0]}"], uri, answers="no\n")
         assert f"1  missing: will be written\n             {DELETED.decode()}\n" in printed
@@ -65,14 +63,6 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
         printed += shell.run_commands([f"{OVERWRITE_COMMANDS[0]} --yes"], {EXAMPLE_SNAPSHOT_URI: backup})
         assert read_values() == {CHANGED: b"confidential-new", DELETED: b"confidential-old"}
 
-    provider = Role.from_stack(playground, world.stack, "Provider")
-    batch_calls = [
-        call
-        for call in read_aws_calls(playground, started_at)
-        if re.search(r"/restore/keys-\w+/\w{64}$", call.resource)
-    ]
-    assert batch_calls
-    assert [call for call in batch_calls if not provider.find_allowing_grants(call)] == []
     logs = shell.run_commands(["etcd-resize logs resize", "etcd-resize logs inside"])
     assert "1 of 1 keys are restored" in logs
     assert "confidential" not in printed + logs

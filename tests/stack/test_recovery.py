@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -19,7 +18,6 @@ from playground.load.write_stream import WriteStream
 from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -78,12 +76,7 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     assert "a restore keeps its parameters" in desk.run_commands(
         [f"! {RESTORE_COMMANDS[0]} ClusterSize=1"], substitutions
     )
-    begin = time.time()
     desk.run_commands(RESTORE_COMMANDS, substitutions, answers="back\n")
-    role = Role.from_stack(playground, "back", "Provider")
-    reads = [call for call in read_aws_calls(playground, begin) if "/restore/" in call.resource]
-    assert reads
-    assert all(map(role.find_allowing_grants, reads))
     world.wait_for_healthy_voters(3)
     assert read_test_keys(world) == {b"kept"}
     watched = desk.run_commands(

@@ -13,7 +13,7 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import containers
-from tests.support.permissions import Role, read_aws_calls
+from tests.support.permissions import read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -52,10 +52,8 @@ def test_large_user_data_is_fetched_from_the_bucket_and_archive_checksum_is_veri
     assert PADDING.encode() not in short
     assert (machine.folder / "upper/etc/hello").read_text() == "héllo"
     assert PADDING in (machine.folder / "upper/etc/padding").read_text()
-    role = Role.from_stack(playground_containers, "large")
     requests = [call for call in read_aws_calls(playground_containers) if "/large/userdata/" in call.resource]
     assert {call.action for call in requests} == {"s3:PutObject", "s3:GetObject"}
-    assert all(role.find_allowing_grants(call) for call in requests)
     version = playground_containers.default_etcd_version
     printed = containers.run_in_container(machine.pid or 0, "/usr/local/bin/etcd", "--version")
     assert f"etcd Version: {version}\n" in printed

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -17,7 +16,6 @@ from playground.machines.machines import is_paused
 from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_code_samples, read_command_blocks
 from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 
@@ -107,7 +105,6 @@ def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later
         assert "clients may still reach the old cluster" in output, output
         assert "Next: etcd-resize --stack story replace story-2 story-3 --zone us-east-1a" in output
         put_key(world, b"keen")
-        begin = time.time()
 
     def are_old_instances_stopped() -> bool:
         playground.invoke_function("story", "Watch/ClusterHealth")
@@ -115,10 +112,6 @@ def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later
         return {it["State"]["Name"] for entry in reservations for it in entry["Instances"]} == {"stopped"}
 
     wait_until(are_old_instances_stopped, "the health function has stopped the old cluster")
-    role = Role.from_stack(playground, "story", "Health")
-    stops = [call for call in read_aws_calls(playground, begin) if call.action == "ec2:StopInstances"]
-    assert stops
-    assert all(map(role.find_allowing_grants, stops))
     wait_until(lambda: len(world.endpoints) == 1, "the old machines are off")
     output, command = run_failing_status(shell)
     assert "old cluster" not in output

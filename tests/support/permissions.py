@@ -1,8 +1,9 @@
-"""Evaluate whether a function's role allows the function's calls, as IAM does.
+"""Create roles in the playground, and find out which of a role's permissions its recorded calls have used.
 
-For some objects, S3 uses the stack's KMS key on behalf of the function, so that key's policy is evaluated too.
+The playground itself denies the calls that a role does not allow. This module helps to prove that a role allows no more
+than it needs.
 
-This module knows only the rules that this project's policies use, and treats anything else in a policy as an error.
+It knows only the rules that this project's policies use, and treats anything else in a policy as an error.
 See https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html.
 """
 
@@ -11,21 +12,22 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
+
+import boto3
+from botocore.config import Config
 
 from playground.client.local import Playground
 from playground.host.journal import Journal
 
-Context = Mapping[str, str]
+Context = Mapping[str, str | list[str]]
 
-ENCRYPTED_OBJECT_PATTERN = re.compile(r"arn:aws:s3:::[^/]+/[^/]+/(pki|client)/")
-"""The ARNs of the objects that S3 encrypts with the stack's key."""
-KEY_ACTIONS = {"s3:GetObject": "kms:Decrypt", "s3:PutObject": "kms:GenerateDataKey"}
-"""The action on the key that S3 needs for each action on such an object
-(https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingKMSEncryption.html)."""
-
-
+ADMINISTRATOR_POLICY = {
+    "Version": "2012-10-17",
+    "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}],
+}
 FUNCTIONS_BY_ROLE = {
     "Provider": "etcd-resize",
     "Inside": "etcd-inside",
@@ -35,8 +37,6 @@ FUNCTIONS_BY_ROLE = {
     "Network": "etcd-net",
 }
 """The name of the function that has each role, without the stack's name as a prefix."""
-LEGACY_FUNCTIONS_BY_ROLE = {"PassOn": "health"}
-"""The role of release 0.2, with one of the two functions that share it."""
 
 
 @dataclass(frozen=True)
@@ -73,6 +73,7 @@ class Grant:
 class Role:
     """The grants of a role's policies, including those from the policy of the stack's key."""
 
+    name: str
     function: str
     """The ARN of the function with this role."""
     allowed: tuple[Grant, ...]
@@ -80,7 +81,7 @@ class Role:
 
     @classmethod
     def from_stack(cls, playground: Playground, stack: str, name: str = "Provider") -> Self:
-        """Load a role of the stack. ``name`` is a key of ``FUNCTIONS_BY_ROLE`` or ``LEGACY_FUNCTIONS_BY_ROLE``."""
+        """Load a role of the stack. ``name`` is a key of ``FUNCTIONS_BY_ROLE``."""
         physical = playground.get_physical_ids(stack)
         role = physical.get(f"{name}Role") or physical[f"Watch/{name}Role"]
         iam = playground.client("iam")
@@ -119,10 +120,9 @@ class Role:
             for effect in ("Allow", "Deny")
         }
         function = (
-            playground.get_outputs(stack)["Provider"].removesuffix("etcd-resize")
-            + (FUNCTIONS_BY_ROLE | LEGACY_FUNCTIONS_BY_ROLE)[name]
+            playground.get_outputs(stack)["Provider"].removesuffix("etcd-resize") + FUNCTIONS_BY_ROLE[name]
         )
-        return cls(function, grants["Allow"], grants["Deny"])
+        return cls(role, function, grants["Allow"], grants["Deny"])
 
     def find_allowing_grants(self, call: Call) -> list[Grant]:
         """Return the grants that allow the call, or an empty list if it is denied or nothing allows it."""
@@ -132,24 +132,57 @@ class Role:
             return []
         return [grant for grant in self.allowed if grant.covers(from_code)]
 
+    def find_unused_grants(self, playground: Playground) -> set[Grant]:
+        """Return the grants that none of the calls with this role has needed."""
+        calls = read_aws_calls(playground, role=self.name)
+        return {*self.allowed} - {grant for call in calls for grant in self.find_allowing_grants(call)}
 
-def read_aws_calls(playground: Playground, since: float = 0) -> list[Call]:
-    """Return the functions' calls to AWS, and the KMS calls that S3 makes for them.
+
+def create_role(playground: Playground, name: str, policy: Mapping[str, Any]) -> str:
+    """Create a role with this policy, or replace the policy of an existing role, and return the role's ARN."""
+    iam = playground.client("iam")
+    trust = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"}
+    with suppress(iam.exceptions.EntityAlreadyExistsException):
+        iam.create_role(RoleName=name, AssumeRolePolicyDocument=json.dumps({"Statement": [trust]}))
+    iam.put_role_policy(RoleName=name, PolicyName=name, PolicyDocument=json.dumps(policy))
+    return str(iam.get_role(RoleName=name)["Role"]["Arn"])
+
+
+def create_client(playground: Playground, service: str, role: str) -> Any:
+    """Create a boto3 client that calls the playground with the permissions of a role."""
+    return boto3.client(
+        service,
+        region_name=playground.region,
+        endpoint_url=playground.endpoint,
+        verify=str(playground.certificate_path),
+        aws_access_key_id="playground",
+        aws_secret_access_key="playground",
+        aws_session_token=f"role/{role}",
+        config=Config(proxies={}),
+    )
+
+
+def read_aws_calls(playground: Playground, since: float = 0, role: str = "") -> list[Call]:
+    """Return the allowed calls of one role or of all roles, with one entry for each permission that a call has needed.
 
     ``since`` is in seconds since the epoch.
     """
-    records = Journal(playground.directory / "cloud/calls.jsonl").read_records()
-    by_functions = [
-        Call(record["action"] or record["what"], record["resource"], record["context"])
-        for record in records
-        if record["at"] >= since
+    return [
+        Call(**permission)
+        for record in _read_call_records(playground)
+        if record["at"] >= since and role in {"", record["role"]} and not record["denial"]
+        for permission in record["permissions"]
     ]
-    kms_calls = [
-        Call(KEY_ACTIONS[call.action], "*", {"kms:EncryptionContext:aws:s3:arn": call.resource})
-        for call in by_functions
-        if ENCRYPTED_OBJECT_PATTERN.match(call.resource) and call.action in KEY_ACTIONS
-    ]
-    return by_functions + kms_calls
+
+
+def read_denials(playground: Playground, role: str) -> list[str]:
+    """Return IAM's error message for each call with this role that was denied, even if the caller has ignored it."""
+    records = _read_call_records(playground)
+    return [record["denial"] for record in records if record["role"] == role and record["denial"]]
+
+
+def _read_call_records(playground: Playground) -> list[dict[str, Any]]:
+    return Journal(playground.directory / "cloud/calls.jsonl").read_records()
 
 
 def _parse_policy(document: Any) -> Any:
@@ -171,7 +204,10 @@ def _expand_statement(statement: Mapping[str, Any]) -> list[Grant]:
     ]
 
 
-def _evaluate_condition(operator: str, actual: str | None, expected: tuple[str, ...]) -> bool:
+def _evaluate_condition(operator: str, actual: str | list[str] | None, expected: tuple[str, ...]) -> bool:
+    if isinstance(actual, list):
+        combine = all if operator.startswith("ForAllValues:") else any
+        return combine(_evaluate_condition(operator, value, expected) for value in actual)
     if operator == "Null":
         return (actual is None) == (expected == ("true",))
     if operator == "ForAllValues:StringEquals" and actual is None:

@@ -40,6 +40,7 @@ from tests.support.containers import (
 )
 from tests.support.doc_pages import read_command_blocks
 from tests.support.etcd import read_cluster_view
+from tests.support.permissions import ADMINISTRATOR_POLICY, create_role
 
 pytestmark = [
     pytest.mark.ci,
@@ -432,7 +433,7 @@ def test_machine_downloads_from_url_presigned_by_a_function(cloud: StackClient, 
     with zipfile.ZipFile(code, "w") as archive:
         archive.writestr("index.py", PRESIGN_FUNCTION_CODE)
     functions = playground.client("lambda")
-    role = "arn:aws:iam::000000000000:role/any"
+    role = create_role(playground, "presigner", ADMINISTRATOR_POLICY)
     functions.create_function(
         FunctionName="presigner",
         Runtime="python3.13",

@@ -16,6 +16,7 @@ from playground.host.waiting import wait_until
 from playground.machines.machines import Reachability
 from playground.machines.process_machine import simulate_download_error_if_unreachable
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
+from tests.support.permissions import ADMINISTRATOR_POLICY, create_role
 
 pytestmark = pytest.mark.stack
 
@@ -62,7 +63,7 @@ def ask(cloud: StackClient) -> Iterator[Callable[[list[str]], Any]]:
         FunctionName="reaching",
         Runtime="python3.13",
         Handler="index.handler",
-        Role="arn:aws:iam::000000000000:role/any",
+        Role=create_role(playground, "reaching", ADMINISTRATOR_POLICY),
         Code={"ZipFile": code.getvalue()},
         Timeout=60,
     )

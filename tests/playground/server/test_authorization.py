@@ -1,4 +1,4 @@
-"""Test that the playground enforces the permissions boundary of a function, also on the requests that it presigns."""
+"""Test that the playground enforces a role's policies and its permissions boundary, also on presigned requests."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import json
 from typing import Any
 
 import pytest
+from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
+from tests.support.permissions import create_client, create_role
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(120)]
 
@@ -66,11 +68,12 @@ EVERYTHING = {"Effect": "Allow", "Action": "*", "Resource": "*"}
 
 
 def render_template(statements: list[dict[str, Any]], *, bounded: bool = True) -> str:
-    """Return a template with a function whose role allows everything within a boundary of these statements."""
+    """Return a template with a function whose role has these statements as its boundary, or else as its own policy."""
+    own_statements = [EVERYTHING] if bounded else statements
     trust = {"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}
     role = {
         "AssumeRolePolicyDocument": {"Statement": [trust]},
-        "Policies": [{"PolicyName": "everything", "PolicyDocument": {"Statement": [EVERYTHING]}}],
+        "Policies": [{"PolicyName": "own", "PolicyDocument": {"Statement": own_statements}}],
         **({"PermissionsBoundary": {"Ref": "Boundary"}} if bounded else {}),
     }
     function = {
@@ -90,7 +93,7 @@ def render_template(statements: list[dict[str, Any]], *, bounded: bool = True) -
     return json.dumps({"Resources": resources})
 
 
-def test_boundary_limits_calls_and_presigned_requests(playground: Playground) -> None:
+def test_policies_and_boundary_limit_calls_and_presigned_requests(playground: Playground) -> None:
     def deploy(action: str, template: str) -> None:
         change = getattr(playground.client("cloudformation"), action)
         change(StackName=STACK, TemplateBody=template, Capabilities=["CAPABILITY_IAM"])
@@ -115,5 +118,40 @@ def test_boundary_limits_calls_and_presigned_requests(playground: Playground) ->
     deploy("update_stack", render_template([EVERYTHING]))
     assert attempt_calls("outside") == ALLOWED, "a new version of the policy applies at once"
     deploy("update_stack", render_template(STATEMENTS, bounded=False))
-    assert attempt_calls("outside") == ALLOWED, "the role has no boundary any more"
+    assert attempt_calls("outside") == DENIED
+    assert attempt_calls("inside") == ALLOWED | {"ec2": DENIED["ec2"]}
+    from_code = {"ArnLike": {"lambda:SourceFunctionArn": f"arn:aws:lambda:*:*:function:{STACK}"}}
+    deny_ec2 = {"Effect": "Deny", "Action": "ec2:*", "Resource": "*", "Condition": from_code}
+    deploy("update_stack", render_template([EVERYTHING, deny_ec2], bounded=False))
+    assert attempt_calls("outside") == ALLOWED | {"ec2": DENIED["ec2"]}
     playground.client("cloudformation").delete_stack(StackName=STACK)
+
+
+def test_missing_object_is_forbidden_without_the_permission_to_list_the_bucket(
+    playground: Playground,
+) -> None:
+    playground.client("s3").create_bucket(Bucket="unlisted")
+    for actions, code in (
+        (["s3:GetObject"], "AccessDenied"),
+        (["s3:GetObject", "s3:ListBucket"], "NoSuchKey"),
+    ):
+        create_role(playground, "reader", {"Statement": [EVERYTHING | {"Action": actions}]})
+        with pytest.raises(ClientError, match=code):
+            create_client(playground, "s3", "reader").get_object(Bucket="unlisted", Key="missing")
+
+
+def test_encrypted_object_is_readable_only_for_the_role_that_the_key_policy_names(
+    playground: Playground,
+) -> None:
+    named = create_role(playground, "named", {"Statement": [EVERYTHING | {"Action": "s3:GetObject"}]})
+    create_role(playground, "unnamed", {"Statement": [EVERYTHING]})
+    policy = json.dumps({"Statement": [EVERYTHING | {"Principal": {"AWS": named}}]})
+    key = playground.client("kms").create_key(Policy=policy, BypassPolicyLockoutSafetyCheck=True)[
+        "KeyMetadata"
+    ]
+    s3, location = playground.client("s3"), {"Bucket": "encrypted", "Key": "secret"}
+    s3.create_bucket(Bucket="encrypted")
+    s3.put_object(**location, Body=b"data", ServerSideEncryption="aws:kms", SSEKMSKeyId=key["Arn"])
+    assert create_client(playground, "s3", "named").get_object(**location)["Body"].read() == b"data"
+    with pytest.raises(ClientError, match="no resource-based policy allows the kms:Decrypt action"):
+        create_client(playground, "s3", "unnamed").get_object(**location)

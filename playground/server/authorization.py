@@ -1,0 +1,115 @@
+"""Decide whether a role may make a request, as IAM does.
+
+A request must be allowed by the role's own policies and by its permissions boundary. The use of a KMS key must also be
+allowed by the key's policy. The current version of each policy applies at once. See
+https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html.
+
+The session token of a request identifies its role. Each Lambda function gets a token for its execution role, and the
+token ``role/NAME`` stands for a user who has assumed the role NAME. All other callers are administrators.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from playground.server import parts
+from playground.server.stack import Record
+
+BOUNDARY_PROPERTY = "PermissionsBoundary"
+USER_TOKEN_PREFIX = "role/"  # noqa: S105 - not a secret
+
+
+@dataclass(frozen=True)
+class Permission:
+    """One action on one resource that a request needs, with the condition keys of the request."""
+
+    action: str
+    resource: str
+    context: Mapping[str, str | list[str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Session:
+    """The session of a Lambda function or a user that has assumed a role."""
+
+    role_name: str
+    function_arn: str = ""
+
+
+function_sessions: dict[str, Session] = {}
+"""The sessions of the Lambda functions, by session token."""
+
+
+def find_session(token: str) -> Session | None:
+    """Return the session to which a token belongs, or None if the caller has not assumed a role."""
+    if token.startswith(USER_TOKEN_PREFIX):
+        return Session(token.removeprefix(USER_TOKEN_PREFIX))
+    return function_sessions.get(token)
+
+
+def install_permissions_boundaries() -> None:
+    """Make CloudFormation attach, change and remove the permissions boundary of a role, which ministack ignores."""
+    handlers = parts.provisioners._RESOURCE_HANDLERS["AWS::IAM::Role"]
+    create, update = handlers["create"], handlers["update"]
+
+    def create_role(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
+        name, attributes = create(logical, properties, stack)
+        _set_boundary(name, properties)
+        return name, attributes
+
+    def update_role(
+        physical: str, old: Record, new: Record, *names: str, **options: str
+    ) -> tuple[str, Record]:
+        name, attributes = update(physical, old, new, *names, **options)
+        _set_boundary(name, new)
+        return name, attributes
+
+    handlers.update(create=create_role, update=update_role)
+
+
+def _set_boundary(name: str, properties: Record) -> None:
+    """Store a role's permissions boundary in ministack, or remove the boundary if `properties` has none."""
+    role = parts.iam._roles[name]
+    if boundary := properties.get(BOUNDARY_PROPERTY):
+        role[BOUNDARY_PROPERTY] = boundary
+    else:
+        role.pop(BOUNDARY_PROPERTY, None)
+
+
+def find_denial_message(session: Session, permissions: Iterable[Permission]) -> str:
+    """Return IAM's error message for the first permission that a session lacks, or an empty string if it has all.
+
+    A role that does not exist has no permissions.
+    """
+    evaluator, account = parts.iam_evaluator, parts.get_account_id()
+    principal = f"arn:aws:sts::{account}:assumed-role/{session.role_name}/session"
+    policies = evaluator._gather_role_policies(session.role_name, account)
+    boundaries = evaluator._permissions_boundary(parts.iam._roles, session.role_name, account)
+    session_context = {"aws:ViaAWSService": "false", "lambda:SourceFunctionArn": session.function_arn or None}
+    for permission in permissions:
+        action, resource = permission.action, permission.resource
+        context = {key.lower(): value for key, value in {**session_context, **permission.context}.items()}
+        request = evaluator.EvalContext(
+            principal, "AssumedRole", account, action, resource, parts.get_region(), service_context=context
+        )
+        results = {"permissions boundary": evaluator.evaluate(request, *boundaries)} if boundaries else {}
+        result = evaluator.evaluate(request, policies)
+        if action.startswith("kms:") and (key := parts.kms._resolve_key(resource)):
+            results["resource-based policy"] = evaluator.evaluate_resource_policy(key["Policy"], request)
+            # A role that the key's policy names needs no permission of its own.
+            result = evaluator.combine_resource_policy(result, request, key["Policy"], account)
+        results["identity-based policy"] = result
+        for policy_type, result in results.items():
+            if result.decision != "Allow":
+                reason = _explain_denial(action, policy_type, is_explicit=result.decision == "Deny")
+                return f"User: {principal} is not authorized to perform: {action} on resource: {resource} {reason}"
+    return ""
+
+
+def _explain_denial(action: str, policy_type: str, *, is_explicit: bool) -> str:
+    """Return the end of IAM's error message, which names the type of the policy that denies an action."""
+    if not is_explicit:
+        return f"because no {policy_type} allows the {action} action"
+    article = "an" if policy_type.startswith("identity") else "a"
+    return f"with an explicit deny in {article} {policy_type}"
