@@ -585,9 +585,17 @@ class KeyStore(ObjectStore):
         )
 
     def read_object_from_other_bucket(self, location: str) -> bytes | None:
-        """Return the user's object at ``<bucket>/<key>``, or None if it does not exist."""
+        """Return the user's object at ``<bucket>/<key>``, or None if S3 reports that it does not exist.
+
+        The function may not list the user's bucket, so S3 usually denies access to a missing object instead.
+        """
         bucket, _, key = location.partition("/")
-        return KeyStore(bucket)._get_object(key)  # noqa: SLF001 - an instance of the same class
+        remedy = "check that this object exists, and that the policy of its bucket allows access"
+        with translate_aws_errors_with_remedy(f"read {location}", remedy):
+            try:
+                return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read())
+            except self._s3.exceptions.NoSuchKey:
+                return None
 
     def _put_encrypted(self, key: str, document: bytes, condition: Mapping[str, str]) -> None:
         encryption = (
