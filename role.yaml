@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '24'}
+        - {Key: 'etcd-resize:revision', Value: '25'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -107,6 +107,8 @@ Resources:
         skip:
           - id: CKV_AWS_108 # data exfiltration
             comment: A boundary gives no permission. Each function's role allows only the bucket and the secret of its stack
+          - id: CKV_AWS_111 # write access without constraints
+            comment: Lambda asks for the permissions for network interfaces on all resources
     Properties:
       ManagedPolicyName: etcd-resize-functions
       Description: What the functions of etcd clusters may do at most
@@ -130,15 +132,12 @@ Resources:
             Resource: !Sub 'arn:${AWS::Partition}:cloudformation:*:${AWS::AccountId}:stack/*/*'
           - Effect: Allow
             Action:
-              [cloudformation:ListStacks, ec2:DescribeAvailabilityZones, ec2:DescribeImages, ec2:DescribeInstanceStatus,
-               ec2:DescribeInstances, ec2:DescribeNetworkInterfaces, ec2:DescribeSecurityGroups, ec2:DescribeSubnets,
-               ec2:DescribeVpcEndpoints, ec2:DescribeVpcs, secretsmanager:GetSecretValue]
+              [cloudformation:ListStacks, ec2:AssignPrivateIpAddresses, ec2:CreateNetworkInterface,
+               ec2:DeleteNetworkInterface, ec2:DescribeAvailabilityZones, ec2:DescribeImages,
+               ec2:DescribeInstanceStatus, ec2:DescribeInstances, ec2:DescribeNetworkInterfaces,
+               ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints, ec2:DescribeVpcs,
+               ec2:UnassignPrivateIpAddresses, secretsmanager:GetSecretValue]
             Resource: '*'
-          - Effect: Allow
-            Action:
-              [ec2:AssignPrivateIpAddresses, ec2:CreateNetworkInterface, ec2:DeleteNetworkInterface,
-               ec2:UnassignPrivateIpAddresses]
-            Resource: !Sub 'arn:${AWS::Partition}:ec2:*:*:*/*'
           - Effect: Allow
             Action:
               [ec2:CreateTags, ec2:DeleteTags, ec2:DeleteVpcEndpoints]
@@ -296,6 +295,9 @@ Resources:
             Resource: !Sub arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:network-interface/*
             Condition: {'Null': {'aws:ResourceTag/etcd-resize:provider': 'false'}}
           - {Effect: Allow, Action: ec2:DescribeVpcEndpoints, Resource: '*'}
+          - Effect: Allow # Lambda's documentation asks for this to attach a function to a VPC. The resource schema omits it.
+            Action: ec2:GetSecurityGroupsForVpc
+            Resource: '*'
           - Effect: Allow
             Action: ec2:DeleteVpcEndpoints
             Resource: '*'

@@ -772,7 +772,7 @@ Resources:
             Action: sts:AssumeRole
       PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       ManagedPolicyArns: [!Ref InterfacesPolicy, !If [HasEtcdPassword, !Ref EtcdPasswordPolicy, !Ref AWS::NoValue]]
-      Policies: # A stack test compares these policies with the API calls of a whole run.
+      Policies: # The playground enforces these policies, and a stack test proves that each permission is needed.
         - PolicyName: log
           PolicyDocument:
             Version: '2012-10-17'
@@ -901,6 +901,7 @@ Resources:
   # VPC. The other functions keep the policy until 0.6, so that a rollback to an earlier release can attach them again.
   InterfacesPolicy:
     Type: AWS::IAM::ManagedPolicy
+    Metadata: {checkov: {skip: [{id: CKV_AWS_111, comment: Lambda asks for these permissions on all resources}]}}
     Properties:
       Description: !Sub Lambda connects the functions of the etcd cluster ${ClusterName} to the VPC
       PolicyDocument:
@@ -911,12 +912,10 @@ Resources:
               - ec2:AssignPrivateIpAddresses
               - ec2:CreateNetworkInterface
               - ec2:DeleteNetworkInterface
+              - ec2:DescribeNetworkInterfaces
+              - ec2:DescribeSubnets
               - ec2:UnassignPrivateIpAddresses
-            # As in Lambda's documentation. With fewer permissions, Lambda refuses to create the function.
-            Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:*:*/* # The ARN of a shared subnet has another account's ID.
-          - Effect: Allow
-            Action: [ec2:DescribeNetworkInterfaces, ec2:DescribeSubnets]
-            Resource: '*' # These actions have no resource-level permissions.
+            Resource: '*' # As in Lambda's documentation. With fewer permissions, Lambda may refuse to create the function.
           - Effect: Deny
             Action:
               - ec2:AssignPrivateIpAddresses
@@ -1087,13 +1086,15 @@ Resources:
                     - arn:${AWS::Partition}:route53:::hostedzone/${Zone}
                     - {Zone: !If [MakesHostedZone, !Ref HostedZone, !Ref HostedZoneId]}
                 - !Ref AWS::NoValue
+              - Effect: Allow # An update that clears RouteTableIds changes this role before it releases the shared endpoint.
+                Action: ec2:DeleteTags
+                Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:vpc-endpoint/*
               - !If
                 - HasRouteTables
                 - Effect: Allow # Also covers an endpoint of an earlier release, which lacks this release's tag.
                   Action:
                     - ec2:CreateTags
                     - ec2:CreateVpcEndpoint
-                    - ec2:DeleteTags
                     - ec2:DeleteVpcEndpoints
                     - ec2:ModifyVpcEndpoint
                   Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:vpc-endpoint/*

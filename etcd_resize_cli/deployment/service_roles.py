@@ -27,6 +27,7 @@ from etcd_resize_cli.cloud.roles import (
     ServiceRole,
     describe_role,
     find_service_role,
+    get_declared_role_revision,
 )
 from etcd_resize_cli.cloud.stacks import (
     NEVER_CREATED_STATUSES,
@@ -141,11 +142,11 @@ def _require_up_to_date_role(account: Account, role: ServiceRole, stack: Stack |
     """Raise CommandError if the service role's revision is older than the one that a stack change needs.
 
     If ``stack`` is given, the needed revision is the one that its current template requires. For a deploy,
-    ``stack`` is None, and the needed revision is the one that is bundled with this command.
+    ``stack`` is None, and the needed revision is the one that this release requires.
     """
     if stack and is_role_outdated(account, role, stack):
         raise _build_outdated_role_error()
-    if not stack and role.revision < get_bundled_role_revision():
+    if not stack and role.revision < get_minimum_role_revision():
         raise CommandError(
             f"the role {ROLE_NAME} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
         )
@@ -206,6 +207,11 @@ def format_no_role_warning(seconds_left: float | None, remark: str) -> str:
         return text
     minutes = int(max(seconds_left, 0) // SECONDS_PER_MINUTE)
     return f"{text}\nThey expire in {minutes} minutes. A change that takes longer fails, and so does its rollback."
+
+
+def get_minimum_role_revision() -> int:
+    """Return the oldest revision of the service role with which this release can be deployed."""
+    return get_declared_role_revision(release_files.load_template())
 
 
 def get_bundled_role_revision() -> int:

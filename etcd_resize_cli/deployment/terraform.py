@@ -48,7 +48,7 @@ def upload_release_and_generate_terraform_config(
     choice = service_roles.choose_service_role(role, "", stack, parameters)
     uses_role = role and role.arn == (choice.role or options.get("RoleARN"))
     if (not role and "RoleARN" not in options) or (
-        role and uses_role and role.revision < service_roles.get_bundled_role_revision()
+        role and uses_role and role.revision < service_roles.get_minimum_role_revision()
     ):
         raise CommandError(
             f"the configuration needs the service role of this release: run {roles.ROLE_COMMAND}"

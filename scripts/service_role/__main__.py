@@ -49,6 +49,8 @@ EXAMPLE_NESTED_STACK_IDS = ("Etcd", "Member", "Network")
 REVISION_PATTERN = re.compile(r"'etcd-resize:revision', Value: '(\d+)'")
 REQUIRED_REVISION_PATTERN = re.compile(r"(?<=ServiceRoleRevision: )\d+")
 """The place in template.yaml from which ``etcd-resize status`` learns which revision a stack needs."""
+OPTIONAL_REVISIONS = {25}
+"""The revisions that add permissions only as a precaution, so that a stack also works with the revision before."""
 CLUSTER_POLICY_SERVICES = {"cloudwatch", "ec2", "kms", "route53", "s3", "ssm"}
 """The services whose permissions go into the policy ``Cluster``. A managed policy is limited to 6,144 characters."""
 UNRESTRICTABLE_ACTIONS = {"cloudwatch:DescribeAlarms"}
@@ -75,10 +77,12 @@ def generate_role_template(templates: Mapping[str, Any], current_text: str) -> s
 def set_required_role_revision(template: str, role: str) -> str:
     """Return the text of template.yaml with ``ServiceRoleRevision`` set to the revision in ``role``.
 
-    ``role`` is the text of role.yaml.
+    ``role`` is the text of role.yaml. If its revision is optional, the last revision that is not optional is used.
     """
-    (revision,) = REVISION_PATTERN.findall(role)
-    return REQUIRED_REVISION_PATTERN.sub(revision, template)
+    (revision,) = map(int, REVISION_PATTERN.findall(role))
+    while revision in OPTIONAL_REVISIONS:
+        revision -= 1
+    return REQUIRED_REVISION_PATTERN.sub(str(revision), template)
 
 
 def load_cluster_templates(folder: Path = ROOT) -> dict[str, Any]:

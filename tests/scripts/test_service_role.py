@@ -66,9 +66,10 @@ def test_role_has_the_permissions_that_the_templates_need() -> None:
 
 
 def test_template_requires_the_revision_of_the_role() -> None:
-    assert (
-        get_required_role_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME]) == get_bundled_role_revision()
-    ), "run make role"
+    required = get_required_role_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME])
+    assert required == max({*range(get_bundled_role_revision() + 1)} - service_role.OPTIONAL_REVISIONS), (
+        "run make role"
+    )
     newer = service_role.set_required_role_revision(
         "ServiceRoleRevision: 1}", "{Key: 'etcd-resize:revision', Value: '99'}"
     )

@@ -46,6 +46,7 @@ UNUSED_PERMISSIONS = {
         "ec2:ModifyNetworkInterfaceAttribute",
         "",
     ): "on the instance: AWS may ask for it once the interface is attached",
+    ("ec2:DeleteTags", ""): "only when an update clears RouteTableIds",
     ("ec2:DescribeVpcEndpoints", ""): "only with RouteTableIds",
     ("ec2:AssignPrivateIpAddresses", ""): USED_BY_LAMBDA,
     ("ec2:CreateNetworkInterface", ""): USED_BY_LAMBDA,
@@ -97,7 +98,7 @@ def assert_wildcards_only_where_unavoidable(role: Role) -> None:
     assert all_actions == {
         "cloudformation:ListStacks",
         *("ec2:DescribeImages", "ec2:DescribeInstances", "ec2:DescribeInstanceStatus"),
-        *("ec2:DescribeNetworkInterfaces", "ec2:DescribeSubnets"),
+        *(action for (action, _), reason in UNUSED_PERMISSIONS.items() if reason == USED_BY_LAMBDA),
         *("kms:Decrypt", "kms:GenerateDataKey"),  # The key's own policy limits these.
     }
 

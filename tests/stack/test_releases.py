@@ -245,6 +245,37 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
     assert read_test_keys(world) == {b"kept"}
 
 
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(archive, marks=pytest.mark.long)
+        for archive in files.list_release_archives()
+        if "0.7.0" in archive.name
+    ],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "bounded")
+    shell = DocShell(world, tmp_path)
+    deploy_role = (
+        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
+    )
+    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
+    role = playground.get_outputs("etcd-resize-role")
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
+    parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    machines = world.fingerprint_machines()
+
+    shell.deploy(["etcd-resize deploy ClusterSize=2"])
+    assert (playground.describe_stack(world.stack) or {})["RoleARN"] == role["RoleArn"]
+    assert machines.items() < world.fingerprint_machines().items()
+    assert "service role" not in shell.run_commands(["etcd-resize status"])
+
+
 def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:
     """Check, resize and restore a stack, and issue a certificate, with this command in place of ``etcd-resize``."""
 

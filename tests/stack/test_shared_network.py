@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize.planning.vpc import STACK_TAG_PREFIX
 from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
@@ -45,6 +46,10 @@ def test_stacks_of_a_vpc_share_its_s3_endpoint_in_any_order(
     ]
     second.delete()
     assert playground._list_vpc_endpoints() == [], "a template that makes the VPC can delete it"
+    second.resize(1, **tables)
+    second.resize(1, RouteTableIds="")
+    (endpoint,) = playground._list_vpc_endpoints()
+    assert f"{STACK_TAG_PREFIX}second" not in {tag["Key"] for tag in endpoint["Tags"]}
     second.resize(1, **tables)
 
 

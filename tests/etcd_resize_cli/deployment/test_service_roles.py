@@ -23,7 +23,7 @@ BOUNDARY_ARN = "arn:aws:iam::123456789012:policy/etcd-resize-functions"
 ROLE = ServiceRole(
     "arn:aws:iam::123456789012:role/etcd-resize",
     BOUNDARY_ARN,
-    service_roles.get_bundled_role_revision(),
+    service_roles.get_minimum_role_revision(),
     "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd-resize-role/1",
 )
 CUSTOM_ROLE_ARN = "arn:aws:iam::123456789012:role/deployer"

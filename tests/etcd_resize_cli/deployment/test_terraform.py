@@ -27,7 +27,7 @@ TERRAFORM_STACK_PARAMETERS = {
     "PermissionsBoundary": "arn:boundary",
 }
 STACK = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", TERRAFORM_STACK_PARAMETERS, {})
-ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_bundled_role_revision(), "arn:roles")
+ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_minimum_role_revision(), "arn:roles")
 
 
 @pytest.mark.parametrize(
