@@ -160,6 +160,10 @@ outputs: .venv/stamp ## generate docs/reference/outputs.md from template.yaml
 errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's error messages
 	@$(PY) -m scripts.pages.errors
 
+.PHONY: permissions
+permissions: .venv/stamp ## generate docs/reference/permissions.md: the IAM policies for operators
+	@$(PY) -m scripts.pages.permissions
+
 .PHONY: role
 role: .venv/stamp ## generate role.yaml: the permissions that CloudFormation and the functions need
 	@PYTHONPATH=functions $(PY) -m scripts.service_role

@@ -202,11 +202,13 @@ def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: 
     ``RECORDED_COMMANDS`` are also recorded in the local command history.
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
-    try:
-        # These imports load boto3, which takes a second. --help should not wait for it.
-        from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
-        from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
+    # These imports load boto3, which takes a second. --help should not wait for it.
+    from etcd_resize_cli.cloud import denials  # noqa: PLC0415
+    from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
+    from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
 
+    denials.reset()
+    try:
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
         if arguments.command in RECORDED_COMMANDS:
@@ -214,7 +216,9 @@ def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: 
         record_run("")
         status: int = load_subcommand(arguments.command).run(account, name, arguments)
     except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, CommandError) as error:
-        record_run(text := _format_error(error))
+        denials.dismiss(error)
+        denials.warn_about_skipped_steps()
+        record_run(text := denials.format_denial(error) or _format_error(error))
         print(text, file=sys.stderr)
         options = format_global_options(arguments)
         if "etcd-resize " in text and "--stack" not in text and options not in text:
@@ -222,6 +226,7 @@ def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: 
         for hint in format_reading_hints(text):
             print(hint, file=sys.stderr)
         return 1
+    denials.warn_about_skipped_steps()
     return status
 
 

@@ -14,6 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, DEFAULT_INSTALL_PATH, KeyCheck
 from etcd_resize_cli.access.keys import KEY_FILE
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.errors import CommandError
 
 OWNER_KEY = "client"
@@ -76,6 +77,7 @@ class Secret:
             # The secret may exist, whatever the error is. Its user may lack the permission to create one, or
             # may have given an ARN.
             self._raise_if_scheduled_for_deletion(error)
+            denials.dismiss(error)
             self._claim = self._write_first_value(text, error)
         else:
             self._claim, self._was_created = first, True

@@ -13,6 +13,7 @@ from botocore.config import Config
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
 from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.errors import CommandError
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
@@ -45,6 +46,7 @@ class Account:
         chosen_region = region or os.environ.get("AWS_REGION") or None
         self._profile = profile
         self._session = boto3.Session(profile_name=profile or None, region_name=chosen_region)
+        denials.register_handlers(self._session.events)
         self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
 
     @property

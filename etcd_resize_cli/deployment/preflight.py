@@ -17,7 +17,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws.queries import list_stack_resources, parse_image
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import find_volume_size_warning
-from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud import denials, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
 from etcd_resize_cli.deployment import quota
@@ -95,6 +95,7 @@ def _run_checks(
     for run_check in checks:
         with suppress(BotoCoreError, ClientError):
             messages += map(str, run_check(account, name, values, before))
+    denials.warn_about_skipped_steps()
     return messages
 
 

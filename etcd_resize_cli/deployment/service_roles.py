@@ -16,6 +16,7 @@ from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters, format_tags, paginate, parse_tags
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.roles import (
     BOUNDARY_PARAMETER,
@@ -108,7 +109,7 @@ def choose_service_role_and_prepare_stack(
         role = find_service_role(account)
     except ClientError as error:  # The role may exist although the user cannot read it.
         choice = RoleChoice(
-            changer.role, remark="" if changer.role or current_role else _format_client_error(error)
+            changer.role, remark="" if changer.role or current_role else _explain_unreadable_role(error)
         )
     else:
         choice = choose_service_role(
@@ -181,18 +182,19 @@ def choose_role_argument_for_stack_deletion(
     """
     if stack.options.get("RoleARN"):
         return {}
-    with suppress(ClientError):
+    try:
         if role := find_service_role(account):
             return {"RoleARN": role.arn}
-    console.print(
-        format_no_role_warning(
-            account.get_seconds_until_credentials_expire(), choose_service_role(None, "", None, {}).remark
-        )
-    )
+        remark = choose_service_role(None, "", None, {}).remark
+    except ClientError as error:  # The role may exist although the user cannot read it.
+        remark = _explain_unreadable_role(error)
+    console.print(format_no_role_warning(account.get_seconds_until_credentials_expire(), remark))
     return {}
 
 
-def _format_client_error(error: ClientError) -> str:
+def _explain_unreadable_role(error: ClientError) -> str:
+    """Return AWS's reason as a sentence, which replaces the general warning about a missing permission."""
+    denials.dismiss(error)
     text = str(error.response["Error"].get("Message", error)).rstrip(".")
     return text[0].upper() + text[1:]
 

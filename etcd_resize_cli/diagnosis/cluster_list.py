@@ -23,7 +23,7 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import formatting
-from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud import denials, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.diagnosis import findings, observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
@@ -159,6 +159,7 @@ def _query_clusters_and_yield_row_batches(
             except (BotoCoreError, ClientError) as error:  # An AWS organization can deny access to regions.
                 if not arguments.all_regions:
                     raise
+                denials.dismiss(error)
                 region_errors.append(f"cannot list the stacks of {region}: {error}")
                 return ()
             names.extend(stack.name for stack in candidates)
@@ -200,6 +201,7 @@ def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespa
         situation, _ = observation.observe_stack(account, stack, brief=True)
         diagnosis = diagnose_problems(replace(situation, options=options))
     except (BotoCoreError, ClientError, CommandError) as error:
+        denials.dismiss(error)
         diagnosis = [findings.Finding("unknown", str(error))]
     health, state = situation.report, situation.state or "unknown"
     command = findings.choose_next_command(diagnosis, options)

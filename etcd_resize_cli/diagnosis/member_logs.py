@@ -14,9 +14,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from botocore.exceptions import ClientError
-
-from etcd_resize.aws import get_error_code, paginate
+from etcd_resize.aws import paginate
 from etcd_resize.model import log_keys
 from etcd_resize.model.log_keys import StoredLog
 from etcd_resize_cli.cloud.account import Account
@@ -128,10 +126,6 @@ def _download_log(account: Account, stack: Stack, key: str) -> list[str]:
     try:
         with gzip.open(account.client("s3").get_object(Bucket=bucket, Key=key)["Body"]) as file:
             data = file.read(MAX_LOG_BYTES + 1)
-    except ClientError as error:
-        if get_error_code(error) != "AccessDenied":
-            raise
-        raise CommandError(f"cannot read {uri}: you need the permission s3:GetObject for it") from error
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise CommandError(f"the log {uri} is damaged: {error}") from error
     if len(data) > MAX_LOG_BYTES:

@@ -19,7 +19,7 @@ from etcd_resize.planning.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.safety import Verdict, choose_successor, judge_removal
-from etcd_resize_cli.cloud import image_parameter, instance_power, monitoring
+from etcd_resize_cli.cloud import denials, image_parameter, instance_power, monitoring
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
@@ -142,6 +142,7 @@ def confirm_and_recreate_image_parameter(
     try:
         image_parameter.recreate_parameter(account, parameter)
     except ClientError as error:  # A missing permission must not block the recovery of the quorum.
+        denials.dismiss(error)
         print(error)
         return False
     return True

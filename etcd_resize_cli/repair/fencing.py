@@ -10,7 +10,7 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from etcd_resize.aws import format_tags
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.planning.fencing import ABANDONED_TAG
-from etcd_resize_cli.cloud import instance_power, power_failures
+from etcd_resize_cli.cloud import denials, instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
@@ -36,6 +36,7 @@ def permit_automatic_stop(account: Account, instances: Collection[MemberInstance
             ec2.create_tags(Resources=[instance.id], Tags=format_tags({ABANDONED_TAG: "true"}))
             instance_power.set_stop_protection(ec2, instance.id, is_enabled=False)
         except (BotoCoreError, ClientError) as error:
+            denials.dismiss(error)
             yield (
                 f"The stack may be unable to stop {instance.label} by itself ({error}). Run etcd-resize repair as soon"
                 " as its zone works again."

@@ -13,6 +13,7 @@ from etcd_resize.etcd import bolt
 from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.planning.snapshot_edit import read_and_plan_snapshot_edit
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.repair import client_advice, confirmation
 
@@ -37,6 +38,7 @@ def download_snapshot_and_print_lease_preview(
                     read, size, leases, PatroniHandling(), summarize=True
                 ).summary
     except (BotoCoreError, ClientError, OSError, ValueError, Refused) as error:
+        denials.dismiss(error)
         echo(
             f"Its leases cannot be counted here ({error}). The stack treats them as RestoreLeases={leases} says."
         )

@@ -28,6 +28,7 @@ from etcd_resize.planning.assessment import (
     join_names,
 )
 from etcd_resize.planning.restarts import plan_revival
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters
@@ -167,6 +168,7 @@ class RepairWorkflow:
             try:
                 fix()
             except ClientError as error:  # A failed DNS repair must not delay the recovery of the quorum.
+                denials.dismiss(error)
                 self._operations.console.print(str(error))
         if not all(resource.is_member_stack for resource in inventory.missing):
             self._operations.update_stack("", postpone_member_stacks=True)

@@ -17,7 +17,7 @@ from etcd_resize.planning.assessment import (
     join_names,
 )
 from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
-from etcd_resize_cli.cloud import instance_power
+from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
@@ -154,6 +154,7 @@ def _send_revocation_list(account: Account, stack: Stack, console: Console) -> N
     try:
         invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT)
     except (ClientError, CommandError) as error:
+        denials.dismiss(error)
         console.print(
             f"The revocation list could not be sent now, so the stack sends it within the hour: {error}"
         )

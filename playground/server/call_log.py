@@ -47,6 +47,8 @@ EC2_RESOURCE_TYPE_BY_ID_PREFIX = {
     "i": "instance",
     "eni": "network-interface",
     "rtb": "route-table",
+    "sg": "security-group",
+    "vol": "volume",
     "vpc": "vpc",
     "vpce": "vpc-endpoint",
 }
@@ -213,7 +215,7 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
     if call.action.startswith("ec2:Describe") and call.action != "ec2:DescribeInstanceAttribute":
         return [Permission(call.action, "*")]
     prefix, form = f"arn:aws:ec2:{request.region}:{request.account}", request.form
-    identifiers = [values[0] for name, values in form.items() if re.search(r"Id(\.\d+)?$", name)]
+    identifiers = [values[0] for name, values in form.items() if re.fullmatch(r"\w+Id(\.\d+)?", name)]
     permissions = [
         Permission(
             call.action,

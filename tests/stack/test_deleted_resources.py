@@ -53,7 +53,7 @@ def test_deleted_resources_are_recreated_and_block_deletion_until_then(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     world = new_world(playground, "tidied")
-    desk, functions = DocShell(world, tmp_path), playground.client("lambda")
+    desk, functions = DocShell(world, tmp_path).use_policy("on-call"), playground.client("lambda")
     world.resize(1)
     run_etcdctl(desk, "put kept yes")
     before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "tidied")
@@ -138,6 +138,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
         "etcd-resize deploy --role-arn etcd-resize ClusterName=swept ClusterSize=1 CloudWatchMetrics=all …"
     )
     desk.deploy(["etcd-resize role", deploy])
+    desk.use_policy("on-call")
     run_etcdctl(desk, "put kept yes")
     before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "swept")
     watch, records = (
@@ -197,7 +198,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
     world.delete()
     if not had_role:
-        desk.run_commands(["etcd-resize role --delete"])
+        DocShell(world, tmp_path).run_commands(["etcd-resize role --delete"])
 
 
 @pytest.mark.long

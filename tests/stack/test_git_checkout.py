@@ -55,7 +55,8 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
     )
     assert "--guided" not in built, "it writes the size into samconfig.toml"
     assert desk.run_commands(["git status --short --untracked-files=no"]) == ""
-    desk.deploy([CREATE_COMMAND], {"ClusterSize=3": "ClusterSize=1"})
+    desk.run_commands(["etcd-resize role"])  # Only this command needs an administrator.
+    desk.use_policy("deploy").deploy([CREATE_COMMAND], {"ClusterSize=3": "ClusterSize=1"})
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     assert "Stack etcd is up to date" in desk.run_commands(

@@ -20,6 +20,7 @@ from tests.support.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.etcd import require_etcd
 from tests.support.git_origin import OriginRepository
+from tests.support.permissions import read_denials, sign_in_as_operator
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -132,11 +133,13 @@ def test_the_installed_command_creates_a_cluster_and_changes_its_size(
             "EtcdVersion": playground.get_required_parameters()["EtcdVersion"],
         }
         computer.run(ROLE_COMMAND, playground.aws_variables)
+        deployer = playground.aws_variables | sign_in_as_operator(playground, "deploy")
         computer.run(
             " ".join([DEPLOY_COMMAND, *(f"{name}={value}" for name, value in parameters.items())]),
-            playground.aws_variables,
+            deployer,
         )
         assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
         assert (playground.describe_stack("etcd") or {})["RoleARN"].endswith(":role/etcd-resize")
-        computer.run(RESIZE_COMMAND, playground.aws_variables)
+        computer.run(RESIZE_COMMAND, deployer)
+        assert read_denials(playground, "etcd-deploy") == []
         assert world.list_member_names() == [f"etcd-{number}" for number in range(1, 6)]

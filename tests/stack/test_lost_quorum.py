@@ -112,7 +112,7 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     disable_member(world, last)
     playground.kill(first)
     assert fetch_cluster_state(world) == "unavailable"
-    desk = DocShell(world, tmp_path)
+    desk = DocShell(world, tmp_path).use_policy("on-call")
     desk.run_commands([*WRITE_LOGIN_COMMANDS, *SET_USER_DATA_COMMANDS], {"AAAA…": "AAAA", "etcd-2": "lost-1"})
     assert world.machines[0].user_data == (tmp_path / "login.txt").read_bytes()
     world.kill(1)

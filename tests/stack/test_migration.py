@@ -97,7 +97,7 @@ def test_adopted_cluster_can_be_restored_in_place(
     parameters = old.prepare_join_parameters(world.playground)
     world.resize(1, **parameters)
     machines = world.fingerprint_machines()
-    printed = shell.run_commands([ADOPT_COMMAND], answers="etcd\n")
+    printed = shell.use_policy("deploy").run_commands([ADOPT_COMMAND], answers="etcd\n")
     preview = printed.partition("Type the name")[0]
     for text in (
         "no client was seen",
@@ -114,7 +114,7 @@ def test_adopted_cluster_can_be_restored_in_place(
     world.playground.client("s3").delete_object(Bucket=bucket, Key=key)
     old.run_etcdctl("put", "key", "after", endpoints=world.endpoints)
     (snapshot,) = re.findall(r"s3://\S+\.db", printed)
-    shell.run_commands([f"etcd-resize restore {snapshot} --yes"])
+    shell.use_policy("on-call").run_commands([f"etcd-resize restore {snapshot} --yes"])
     assert old.run_etcdctl("get", "key", endpoints=world.endpoints).split() == ["key", "before"]
 
 

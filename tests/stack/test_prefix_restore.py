@@ -35,7 +35,7 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     world = new_world(playground, f"keys{tls}")
     world.tls = tls == "on"
     world.resize(1, Tls=tls)
-    shell, machines = DocShell(world, tmp_path), world.fingerprint_machines()
+    shell, machines = DocShell(world, tmp_path).use_policy("on-call"), world.fingerprint_machines()
     with create_client(world.endpoints[0], world.client_bundle(), timeout=30) as etcd:
 
         def read_values() -> dict[bytes, bytes]:

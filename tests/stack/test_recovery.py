@@ -52,7 +52,11 @@ def test_repair_recovers_a_lost_quorum_with_its_data(
             playground.kill(world.get_machine(number))
         acknowledged = [*stream.ledger.acked_numbers]
         terminate_members(world, [1, 3])
-        printed = DocShell(world, tmp_path).run_commands(REPAIR_COMMANDS, answers="majority\n")
+        printed = (
+            DocShell(world, tmp_path)
+            .use_policy("on-call")
+            .run_commands(REPAIR_COMMANDS, answers="majority\n")
+        )
         assert {*stream.stop_and_find_lost_writes()} <= {*acknowledged[-MAX_LOST_WRITES:]}
     assert "the newest data:\n  the member majority-2, revision" in printed
     assert "majority is fine: 3 of 3 members are healthy." in printed
@@ -69,7 +73,7 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     world.resize(3)
     instances = {machine.instance for machine in world.machines}
     put_key(world, b"kept")
-    desk = DocShell(world, tmp_path)
+    desk = DocShell(world, tmp_path).use_policy("on-call")
     (snapshot,) = desk.run_commands(["etcd-resize snapshot"]).split()
     put_key(world, b"keen")
     substitutions = {"s3://<bucket>/etcd/snapshots/<name>.db": snapshot}
@@ -98,7 +102,7 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
     world = new_world(playground, "lone")
     world.resize(1)
     put_key(world, b"kept")
-    desk = DocShell(world, tmp_path)
+    desk = DocShell(world, tmp_path).use_policy("on-call")
     desk.run_commands(["etcd-resize snapshot"])
     terminate_members(world, [1])
     printed = desk.run_commands(REPAIR_COMMANDS, answers="lone\n")
@@ -133,7 +137,7 @@ def test_leftover_member_stack_does_not_block_deletion(
 ) -> None:
     """The nested stack of such a member has DNS records, and a network interface that uses the security group."""
     world = new_world(playground, "remains")
-    desk = DocShell(world, tmp_path)
+    desk = DocShell(world, tmp_path).use_policy("on-call")
     world.resize(2)
     with keep_instance_protected(world, 2):
         world.resize(1)

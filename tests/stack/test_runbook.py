@@ -7,12 +7,9 @@ import os
 import re
 import subprocess
 from collections.abc import Iterator
-from fnmatch import fnmatch
 from pathlib import Path
-from typing import Any
 
 import pytest
-from botocore.client import BaseClient
 from botocore.exceptions import ClientError
 
 from etcd_resize_cli.__main__ import main
@@ -20,7 +17,6 @@ from playground import __main__ as command
 from playground.client.account import REAL_ACCOUNT_VARIABLES
 from playground.client.local import Playground
 from playground.faults.fault_playground import FaultPlayground
-from playground.host.tools import ROOT
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines.machines import Machine
@@ -29,6 +25,7 @@ from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 from tests.support.etcd import require_etcd
+from tests.support.permissions import create_client, create_role, sign_in_as_operator
 from tests.support.same_name_stack import SameNameWorld
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
@@ -126,8 +123,9 @@ def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocS
     etcd = (
         f"EtcdVersion={world.playground.format_etcd_version_parameter(world.playground.default_etcd_version)}"
     )
-    created.deploy([DEPLOY_COMMAND], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
-    return created
+    created.run_commands(["etcd-resize role"])  # Only this command needs an administrator.
+    created.use_policy("deploy").deploy([DEPLOY_COMMAND], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
+    return created.use_policy("on-call")
 
 
 def get_machine(world: SameNameWorld, name: str) -> Machine:
@@ -183,31 +181,62 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
         )
 
 
-def test_the_permissions_of_the_runbook_are_enough_for_status_and_restart(
-    world: SameNameWorld, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """The playground checks no permissions, so boto3 is patched to deny all calls that the page does not list."""
-    section = (
-        (ROOT / "docs/incidents/README.md").read_text(encoding="utf-8").partition("## Permissions on call")[2]
-    )
-    reading, restarting = (re.findall(r"`(\w+:[\w*]+)`", point) for point in section.split("\n- ")[1:3])
-    allowed, real = reading, BaseClient._make_api_call  # type: ignore[attr-defined]
-
-    def call(client: BaseClient, operation: str, arguments: dict[str, Any]) -> Any:
-        action = f"{client.meta.service_model.service_name}:{operation}"
-        action = {"lambda:Invoke": "lambda:InvokeFunction"}.get(action, action)
-        if not any(fnmatch(action, pattern) for pattern in allowed):
-            raise ClientError({"Error": {"Code": "AccessDenied", "Message": action}}, operation)
-        return real(client, operation, arguments)
-
+@pytest.fixture
+def read_only_session(playground: Playground, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Let ``main`` call the playground with the role ``etcd-read-only``."""
     for name in REAL_ACCOUNT_VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    for name, value in {**world.playground.aws_variables, "XDG_CONFIG_HOME": str(tmp_path)}.items():
+    variables = playground.aws_variables | sign_in_as_operator(playground, "read-only")
+    for name, value in {**variables, "XDG_CONFIG_HOME": str(tmp_path)}.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(BaseClient, "_make_api_call", call)
-    assert (main(["status"]), main(["why"]), main(["restart", "etcd-2"])) == (0, 0, 1)
-    allowed += restarting
-    assert main(["restart", "etcd-2"]) == 0
+
+
+@pytest.mark.usefixtures("read_only_session")
+def test_read_only_policy_can_look_but_can_neither_change_the_cluster_nor_read_its_data(
+    world: SameNameWorld, capsys: pytest.CaptureFixture[str]
+) -> None:
+    playground, machines = world.playground, world.fingerprint_machines()
+    playground.invoke_function("etcd", "Watch/ClusterMaintenance", {"action": "snapshot"})
+    for line in ("status", "why", "vpc", "snapshot --list", "logs resize"):
+        assert main(line.split()) == 0, line
+        assert "without the permission" not in capsys.readouterr().err, line
+    for line, action in {
+        "connect": "s3:GetObject",
+        "logs etcd-1": "lambda:InvokeFunction",
+        "restart etcd-2": "ec2:",
+        "resize 1": "cloudformation:CreateChangeSet",
+        "delete --yes": "lambda:InvokeFunction",
+    }.items():
+        assert main(line.split()) == 1, line
+        assert capsys.readouterr().err.count(f"without the permission {action}") == 1, line
+    assert world.fingerprint_machines() == machines
+    s3, bucket = (
+        create_client(playground, "s3", "etcd-read-only"),
+        playground.get_outputs("etcd")["SnapshotsBucket"],
+    )
+    for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]:
+        with pytest.raises(ClientError, match="AccessDenied"):
+            s3.get_object(Bucket=bucket, Key=entry["Key"])
+
+
+@pytest.mark.usefixtures("read_only_session")
+def test_status_names_each_check_that_it_skips_and_reports_nothing_as_deleted(
+    playground: Playground, capsys: pytest.CaptureFixture[str]
+) -> None:
+    actions = ["cloudformation:*", "ec2:DescribeInstances", "lambda:InvokeFunction"]
+    create_role(
+        playground, "etcd-read-only", {"Statement": [{"Effect": "Allow", "Action": actions, "Resource": "*"}]}
+    )
+    assert main(["status"]) == 0
+    printed = capsys.readouterr()
+    assert printed.out.startswith("etcd is fine")
+    assert "deleted" not in printed.out
+    for line in (
+        "Skipped: cannot check the alarms without the permission cloudwatch:DescribeAlarms.",
+        "Skipped: cannot check the schedules without the permissions events:DescribeRule, events:ListRules.",
+        "Skipped: cannot list the stack's bucket without the permission s3:ListBucket.",
+    ):
+        assert printed.err.splitlines().count(line) == 1
 
 
 def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:
@@ -358,7 +387,7 @@ def test_stack_can_be_deleted_without_a_final_snapshot_if_storing_it_fails(
 def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> None:
     world = World(playground, "kept")
     world.resize(1)
-    desk = DocShell(world, tmp_path / "desk")
+    desk = DocShell(world, tmp_path / "desk").use_policy("on-call")
     desk.run_and_keep_environment(PAGE[SETUP_SECTION][0])
     (playground.control_dir / "kept").mkdir(exist_ok=True)
     refused = json.dumps({"match": "/kept/snapshots/", "do": "refuse", "seconds": 0})

@@ -50,7 +50,7 @@ def test_emptied_bucket_blocks_changes_and_deletion_until_it_is_repaired(
 ) -> None:
     world = new_world(playground, "forgotten")
     world.resize(1)
-    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
+    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk").use_policy("on-call")
     before = objects.keys()
     with world.write_in_background_and_verify():
         objects.delete(before)
@@ -98,7 +98,7 @@ def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
     """The new member's instance is already running. The second round also deletes all versions of the state."""
     world = new_world(playground, "halfway")
     world.resize(1)
-    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
+    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk").use_policy("on-call")
     with world.write_in_background_and_verify():
         for destroyed in ((), ("state.json", "settings.json")):
             with world.inject_fault("hold", "Update Custom::EtcdCluster"):

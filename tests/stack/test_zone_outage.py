@@ -64,7 +64,11 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
     names = {"etcd-2": "story-2"}
-    shell, before, old = DocShell(world, tmp_path), world.fingerprint_machines(), world.get_machine(2)
+    shell, before, old = (
+        DocShell(world, tmp_path).use_policy("on-call"),
+        world.fingerprint_machines(),
+        world.get_machine(2),
+    )
     with world.write_in_background_and_verify():
         with world.inject_fault("zone-outage", "us-east-1b"):
             wait_until_unreachable(world, 2)
@@ -95,7 +99,7 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
 def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
-    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
     old_instances = [world.get_machine(number).instance for number in (2, 3)]
     with world.inject_fault("zone-outage", "us-east-1b fail\nus-east-1c fail"):
         wait_until_unreachable(world, 3)
@@ -124,7 +128,7 @@ def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later
 def test_repair_continues_from_the_survivor_if_the_others_cannot_start(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
-    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
     instances = [world.get_machine(number).instance for number in (2, 3)]
     playground.unprotect_instances(*instances)
     ec2.stop_instances(InstanceIds=instances)
@@ -146,7 +150,7 @@ def test_only_the_named_members_of_five_are_moved_while_clients_write(
 ) -> None:
     world = new_world(playground, "zones")
     world.resize(5)
-    shell, before = DocShell(world, tmp_path), world.fingerprint_machines()
+    shell, before = DocShell(world, tmp_path).use_policy("on-call"), world.fingerprint_machines()
     with world.write_in_background_and_verify():
         with world.inject_fault("zone-outage", "us-east-1a fail"):
             wait_until_unreachable(world, 4)
@@ -167,7 +171,7 @@ def test_automatic_replacement_does_not_block_a_move(
     world = new_world(playground, "moves")
     world.resize(3, TimeoutSeconds="600")
     world.update_stack_with_new_service_role(HealAfterMinutes="10")
-    shell = DocShell(world, tmp_path)
+    shell = DocShell(world, tmp_path).use_policy("on-call")
 
     def terminate_and_wait_for_healing(number: int, status: str) -> None:
         playground.unprotect_instances(instance := world.get_machine(number).instance)
@@ -198,7 +202,7 @@ def test_the_advice_leads_to_a_move_although_aws_does_not_announce_the_outage(
 ) -> None:
     world = new_world(playground, "quiet")
     world.resize(3)
-    shell = DocShell(world, tmp_path)
+    shell = DocShell(world, tmp_path).use_policy("on-call")
     with world.inject_fault("zone-outage", "us-east-1b fail unannounced"):
         wait_until_unreachable(world, 2)
         wait_until(lambda: world.read_cluster_view().has_quorum, "the others have a leader")
@@ -222,7 +226,7 @@ def test_repair_goes_on_if_the_stop_of_a_minority_hangs(
     world = new_world(playground, "hangs")
     world.resize(3)
     put_key(world, b"kept")
-    shell, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+    shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
     terminated, hanging = (world.get_machine(number).instance for number in (2, 3))
     playground.unprotect_instances(terminated)
     ec2.terminate_instances(InstanceIds=[terminated])

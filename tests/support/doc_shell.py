@@ -7,12 +7,14 @@ import re
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 from playground.host import tools
 from playground.host.tools import ROOT, find_etcd
 from playground.load.world import World
 from tests.support.git_origin import OriginRepository
 from tests.support.installed_cli import install_cli
+from tests.support.permissions import sign_in_as_operator
 
 PLACEHOLDER_PATTERN = re.compile(r"…|<[A-Za-z]+>|0123456789abcdef0")
 """The placeholders that the reader of a page must replace."""
@@ -45,6 +47,11 @@ class DocShell:
             "PATH": os.pathsep.join(programs),
             "XDG_CONFIG_HOME": str(self.config_folder),
         }
+
+    def use_policy(self, policy: str) -> Self:
+        """Run all further commands under one of the operators' policies instead of as an administrator."""
+        self._environment |= sign_in_as_operator(self._playground, policy, self._world.stack)
+        return self
 
     def _write_samconfig(self) -> None:
         """Write a samconfig.toml that makes ``sam deploy`` use the playground's build and this stack's name."""
@@ -150,4 +157,6 @@ class DocShell:
             check=False,
         )
         assert process.returncode == 0, f"{script} ended with {process.returncode}:\n{process.stdout}"
+        if self._environment.get("AWS_SESSION_TOKEN"):
+            assert "without the permission" not in process.stdout, f"{script} was denied:\n{process.stdout}"
         return process.stdout

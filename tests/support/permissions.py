@@ -19,8 +19,11 @@ from typing import Any, Self
 import boto3
 from botocore.config import Config
 
+from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY, STACK_NAMES
+from playground.client.account import PACKAGES_BUCKET
 from playground.client.local import Playground
 from playground.host.journal import Journal
+from tests.support.doc_pages import read_code_samples
 
 Context = Mapping[str, str | list[str]]
 
@@ -146,6 +149,22 @@ def create_role(playground: Playground, name: str, policy: Mapping[str, Any]) ->
         iam.create_role(RoleName=name, AssumeRolePolicyDocument=json.dumps({"Statement": [trust]}))
     iam.put_role_policy(RoleName=name, PolicyName=name, PolicyDocument=json.dumps(policy))
     return str(iam.get_role(RoleName=name)["Role"]["Arn"])
+
+
+def read_operator_policy(name: str, stack_prefix: str, bucket: str) -> dict[str, Any]:
+    """Copy a policy from the manual, and adapt it to a stack's name and a bucket of the user, as the manual says."""
+    bucket_statement, *texts = read_code_samples("docs/reference/permissions.md", "json")
+    text = dict(zip(GRANTS_BY_POLICY, texts, strict=True))[name]
+    policy: dict[str, Any] = json.loads(text.replace(STACK_NAMES, f"{stack_prefix}*"))
+    policy["Statement"].append(json.loads(bucket_statement.replace("my-bucket", bucket)))
+    return policy
+
+
+def sign_in_as_operator(playground: Playground, policy: str, stack_prefix: str = "etcd") -> dict[str, str]:
+    """Create a role with one of the manual's policies, and return the environment variables of its session."""
+    role = f"{stack_prefix}-{policy}"
+    create_role(playground, role, read_operator_policy(policy, stack_prefix, PACKAGES_BUCKET))
+    return {"AWS_SESSION_TOKEN": f"role/{role}"}
 
 
 def create_client(playground: Playground, service: str, role: str) -> Any:

@@ -44,7 +44,7 @@ _TCP_KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KE
 _T = TypeVar("_T")
 logger = logging.getLogger(__name__)
 
-_ACCESS_DENIED_CODES = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
+ACCESS_DENIED_CODES = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
 _ACCESS_DENIED_REMEDY = (
     "check PermissionsBoundary and your service control policies, then run etcd-resize status"
 )
@@ -108,7 +108,7 @@ def translate_aws_errors(action: str, remedy: str = "", command: str = "") -> It
         yield
     except ClientError as error:
         text = f"cannot {action}: {format_aws_error(error)}"
-        if get_error_code(error) in _ACCESS_DENIED_CODES:
+        if get_error_code(error) in ACCESS_DENIED_CODES:
             raise Forbidden.from_problem(
                 Problem("refused", text, remedy or _ACCESS_DENIED_REMEDY, command)
             ) from error

@@ -1,0 +1,110 @@
+"""Tell the user about each permission that AWS has denied, whether the command fails or continues without it.
+
+Every boto3 client reports its denied calls to this module. Code that catches such an error to skip an optional step
+therefore needs to do nothing else. If that code prints the error itself, it calls ``dismiss``.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from botocore.exceptions import ClientError, WaiterError
+
+from etcd_resize.aws import ACCESS_DENIED_CODES
+from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
+from etcd_resize_cli.manual import format_reading_hints
+
+HEAD_DENIED_CODE = "403"
+"""The error code of a denied HEAD request to S3, whose response has no body."""
+IAM_MESSAGE_PATTERN = re.compile(r'not authorized to perform: ([\w-]+:\w+)(?: on resource: "?([^\s"]+))?')
+"""The denied action and resource in AWS's message. The action can differ from the call's, as ``iam:PassRole`` does."""
+RESPONSE_KEY = "EtcdResizeDenial"
+"""The key under which the ``Denial`` is added to boto3's error response."""
+PAGE = "docs/reference/permissions.md"
+
+
+class Denial(NamedTuple):
+    """A permission that AWS has denied, and the purpose for which the command needs it."""
+
+    purpose: str
+    action: str
+
+
+_is_reported: dict[Denial, bool] = {}
+"""The denials of this run of the command, and whether the user has been told about each."""
+
+
+def register_handlers(events: Any) -> None:
+    """Record the denied calls of all clients that a boto3 session with this event system creates."""
+    events.register("before-parameter-build.s3", _remember_s3_arn)
+    events.register("after-call", _record_denial)
+
+
+def _remember_s3_arn(params: Mapping[str, Any], context: dict[str, Any], **_: object) -> None:
+    """Keep the ARN of the bucket or the object for ``_record_denial``, because S3 does not always name it."""
+    context["s3_arn"] = f"arn:aws:s3:::{params.get('Bucket', '*')}/{params.get('Key', '')}".rstrip("/")
+
+
+def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any], **_: object) -> None:
+    """Record a response if it is a denial, and make sure that its message names the permission."""
+    error = parsed.get("Error", {})
+    if error.get("Code") not in {*ACCESS_DENIED_CODES, HEAD_DENIED_CODE}:
+        return
+    # EC2 appends a long token, which only an administrator can decode.
+    message = (error.get("Message") or "Access denied").partition(" Encoded authorization failure")[0]
+    if match := IAM_MESSAGE_PATTERN.search(message):
+        action, resource = match.groups("")
+    else:
+        action, resource = get_iam_action(model.service_model.service_name, model.name), ""
+        message = f"{message} (the call needs {action})"
+    denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
+    error["Message"], parsed[RESPONSE_KEY] = message, denial
+    _is_reported.setdefault(denial, False)
+
+
+def reset() -> None:
+    """Forget the denials of an earlier run of the command in this process."""
+    _is_reported.clear()
+
+
+def dismiss(error: BaseException) -> None:
+    """Suppress the warnings about the denials that have led to an error, because the caller deals with it."""
+    if denial := _get_response(error).get(RESPONSE_KEY):
+        _is_reported[denial] = True
+    if cause := error.__cause__ or error.__context__:
+        dismiss(cause)
+
+
+def format_denial(error: BaseException) -> str:
+    """Return the message for a denial that ends the command, or an empty string if the error is something else."""
+    response = _get_response(error)
+    if not (denial := response.get(RESPONSE_KEY)):
+        return ""
+    return (
+        f"cannot {denial.purpose} without the permission {denial.action}. See {PAGE}\n"
+        f"AWS responded: {response['Error']['Message']}"
+    )
+
+
+def warn_about_skipped_steps() -> None:
+    """Print one warning for each step that was skipped for lack of a permission, unless it was reported before."""
+    actions_by_purpose: dict[str, list[str]] = {}
+    for denial, is_reported in sorted(_is_reported.copy().items()):
+        if not is_reported:
+            _is_reported[denial] = True
+            actions_by_purpose.setdefault(denial.purpose, []).append(denial.action)
+    for purpose, actions in actions_by_purpose.items():
+        permissions = f"permission{'s' if actions[1:] else ''} {', '.join(actions)}"
+        print(f"Skipped: cannot {purpose} without the {permissions}.", file=sys.stderr)
+    if actions_by_purpose:
+        print(*format_reading_hints(PAGE), file=sys.stderr)
+
+
+def _get_response(error: BaseException) -> Mapping[str, Any]:
+    """Return the response of AWS that an error of boto3 contains, or an empty mapping for any other error."""
+    if isinstance(error, WaiterError):
+        return error.last_response or {}
+    return error.response if isinstance(error, ClientError) else {}

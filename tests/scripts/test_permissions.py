@@ -1,0 +1,97 @@
+"""Check that the operators' policies cover every AWS call of the command, and that IAM accepts them."""
+
+from __future__ import annotations
+
+import ast
+import json
+import re
+from collections.abc import Iterable
+
+import botocore.session
+import pytest
+from botocore import xform_name
+
+from etcd_resize_cli.cloud.permissions import ALL_GRANTS, GRANTS_BY_POLICY, STACK_NAMES, get_iam_action
+from etcd_resize_cli.cloud.resource_inventory import CHECKED_RESOURCE_TYPES
+from playground.host.tools import ROOT
+from scripts.pages import permissions
+from scripts.service_role import __main__ as service_role
+from scripts.service_role.needs import READ_ACTION_PATTERN
+from tests.support.permissions import read_operator_policy
+
+MAX_POLICY_LENGTH = 6144
+"""IAM's limit for a managed policy, without whitespace."""
+SOURCE_FILES = (
+    *ROOT.glob("etcd_resize_cli/**/*.py"),
+    *(ROOT / "functions/etcd_resize/aws" / name for name in ("__init__.py", "queries.py")),
+)
+ACTIONS_WITHOUT_GRANT = {
+    "sts:GetCallerIdentity",  # This action needs no permission.
+    "iam:DeleteRole",  # This is no call, but the command's own function delete_role.
+    "lambda:GetPolicy",  # The command calls IAM's method of the same name.
+}
+GRANTED_ACTIONS = {action for grant in ALL_GRANTS for action in grant.actions.split()}
+
+
+def find_called_actions(sources: Iterable[str]) -> set[str]:
+    """Return the IAM actions of the boto3 methods that Python code names, as an attribute or in a string."""
+    probes = [info.probe.split() for info in CHECKED_RESOURCE_TYPES.values() if info.probe]
+    services, names = {probe[0] for probe in probes}, {probe[1] for probe in probes}
+    for source in sources:
+        services.update(re.findall(r'\bclient\(\s*"([\w-]+)"', source))
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.Attribute(attr=name) | ast.Constant(value=str(name)):
+                    names.add(name)
+    session = botocore.session.get_session()
+    return {
+        get_iam_action(service, operation)
+        for service in services
+        for operation in session.get_service_model(service).operation_names
+        if xform_name(operation) in names
+    }
+
+
+def test_every_call_of_the_command_is_in_a_policy() -> None:
+    new_call = 'account.client("sns").list_topics()'
+    called = find_called_actions([new_call, *(file.read_text(encoding="utf-8") for file in SOURCE_FILES)])
+    assert called - GRANTED_ACTIONS - ACTIONS_WITHOUT_GRANT == {"sns:ListTopics"}, (
+        "add the other actions to etcd_resize_cli/cloud/permissions.py"
+    )
+
+
+def test_page_is_up_to_date() -> None:
+    assert permissions.PAGE_FILE.read_text(encoding="utf-8") == permissions.render_page(), (
+        "run make permissions"
+    )
+
+
+def test_page_says_what_each_command_needs() -> None:
+    commands = re.findall(r' command\(\s*"([\w-]+)"', (ROOT / "etcd_resize_cli/__main__.py").read_text())
+    introduction = permissions.render_page().partition("\n## ")[0]
+    assert commands
+    assert [command for command in commands if f"`{command}`" not in introduction] == []
+
+
+@pytest.mark.parametrize("name", GRANTS_BY_POLICY)
+def test_policy_fits_into_a_managed_policy_after_it_is_adapted(name: str) -> None:
+    policy = read_operator_policy(name, "x" * 20, "b" * 63)
+    assert STACK_NAMES not in json.dumps(policy)
+    assert len(json.dumps(policy, separators=(",", ":"))) <= MAX_POLICY_LENGTH
+
+
+def test_iam_knows_each_action_and_can_restrict_it_to_its_resources() -> None:
+    for grant in ALL_GRANTS:
+        for action in (action for action in grant.actions.split() if "*" not in action):
+            assert service_role._find_iam_action(action) is not None, action
+            assert grant.resources == ("*",) or service_role.supports_resource_restriction(action), action
+
+
+def test_read_only_policy_only_reads_and_invokes_the_health_function() -> None:
+    other_actions = {
+        action: statement["Resource"]
+        for statement in permissions.build_statements(GRANTS_BY_POLICY["read-only"])
+        for action in statement["Action"]
+        if not READ_ACTION_PATTERN.match(action) and action != "logs:FilterLogEvents"
+    }
+    assert other_actions == {"lambda:InvokeFunction": ["arn:*:lambda:*:*:function:etcd*-etcd-health"]}
