@@ -67,7 +67,9 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(RESTORE_LINE.format(**restore))
             if restore["way"] == STACK_METHOD:  # The round is complete. A later failure must not lose it.
                 save_result()
-        for growth in measure_cluster_growths(playground, options.directory, dict(options.rounds), echo):
+        for growth in measure_cluster_growths(
+            playground, options.directory, dict(options.rounds), options.releases, echo
+        ):
             growths.append(growth)
             echo(GROWTH_LINE.format(**growth))
         output = save_result()
@@ -134,6 +136,13 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         default=[(50, 5), (2000, 5)],
         metavar="MEGABYTES=ROUNDS",
         help="the amount of data, and how often each method grows a cluster with it",
+    )
+    parser.add_argument(
+        "--releases",
+        nargs="*",
+        default=[],
+        metavar="VERSION",
+        help="earlier releases, such as 0.7.0, whose stacks also grow in each round",
     )
     parser.add_argument(
         "--restores",

@@ -57,7 +57,13 @@ def render_growth_table(result: Mapping[str, Any]) -> list[str]:
         )
         for row in result["growths"]
     ]
-    return _render_table(result, GROWTH_TABLE_HEADER, rows, GOALS_TEXT)
+    comparisons = [
+        f"In the same run, release {release} took {row[f'{release}_seconds']:.1f} s with {row['megabytes']} MB, and"
+        f" its longest write {row[f'{release}_write']:.2f} s."
+        for row in result["growths"]
+        for release in row["releases"]
+    ]
+    return [*_render_table(result, GROWTH_TABLE_HEADER, rows, GOALS_TEXT), *comparisons]
 
 
 def render_command_table(result: Mapping[str, Any]) -> list[str]:
@@ -78,26 +84,22 @@ def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
     """
     restores = result["restores"]
     header = (
-        *("data", "rounds", "script, s", "command, s", "ratio", "goal reached"),
-        *("last snapshot, s", "ratio without the last snapshot", "cluster down, s"),
+        *("data", "rounds", "down with the script, s", "down with the command, s"),
+        *("ratio", "goal reached", "whole command, s"),
     )
     rows = [
         (
             f"{row['megabytes']} MB",
             str(row["rounds"]),
             f"{row['script_seconds']:.1f}",
-            f"{row['stack_seconds']:.1f}",
-            f"**{row['stack_seconds'] / row['script_seconds']:.2f}**",
-            "yes" if row["reached"] else "no",
-            f"{row['final_snapshot_seconds']:.1f} ({row['final_snapshot_seconds'] / row['stack_seconds']:.0%})",
-            f"{(row['stack_seconds'] - row['final_snapshot_seconds']) / row['script_seconds']:.2f}",
             f"{row['downtime_seconds']:.1f}",
+            f"**{row['downtime_seconds'] / row['script_seconds']:.2f}**",
+            "yes" if row["reached"] else "no",
+            f"{row['stack_seconds']:.1f}",
         )
         for row in restores
     ]
-    goal = (
-        f"The goal is that the whole command takes at most {MAX_RESTORE_RATIO:g} times as long as the script."
-    )
+    goal = f"The goal is that the command keeps etcd down at most {MAX_RESTORE_RATIO:g} times as long as the script."
     if missed := [f"{row['megabytes']} MB" for row in restores if not row["reached"]]:
         goal += f" **It is not reached with {' and '.join(missed)}.**"
     return [

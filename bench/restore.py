@@ -1,18 +1,14 @@
 """Measure ``etcd-resize restore`` on a stack of one member, alternating with a bare script.
 
-The script downloads the snapshot, runs ``etcdutl snapshot restore``, and starts etcd. The stack does more: it revokes
-leases in a copy of the snapshot, and keeps the data that it replaces, which is as large as the snapshot.
+Both stop etcd, save its data in S3, download the snapshot, run ``etcdutl snapshot restore``, and start etcd. The figure
+that is compared is the time for which etcd is down.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
-import ssl
-import subprocess
 import time
-import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -21,22 +17,17 @@ from typing import Any
 
 from bench import clients
 from bench.restore_profile import CpuSample, build_profile
+from bench.restore_script import TIMEOUT_SECONDS, measure_script_downtime
 from bench.results import SCRIPT_METHOD, STACK_METHOD
 from bench.rounds import STACK_PARAMETERS
 from etcd_resize.etcd.client import create_client
-from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import MemberSpec
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread
-from playground.host.waiting import wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
 from playground.server.forked_process import FORK_SERVER_SCRIPT
-from tests.support.containers import is_member_healthy
-from tests.support.etcd import EtcdProcess, build_etcd_environment
 
-TIMEOUT_SECONDS = 900
 SAMPLE_SECONDS = 0.2
 LOCK_TTL_SECONDS = 300
 VALUES_PER_WRITE = 4
@@ -77,7 +68,9 @@ def measure_restores(
         echo("restoring the snapshot")
         for round_number in range(1, round_count + 1):
             labels = {"megabytes": megabytes, "round": round_number}
-            yield labels | {"way": SCRIPT_METHOD, "seconds": _restore_with_script(world, uri, folder)}
+            seconds = measure_script_downtime(world, uri, folder / "restore-script")
+            _delete_databases(world, keep=uri)
+            yield labels | {"way": SCRIPT_METHOD, "seconds": seconds}
             measurement = _restore_with_stack(world, uri)
             # A fallback, such as the wait for Patroni after a failed search, distorts the measurement.
             for line in measurement["log"]:
@@ -87,35 +80,6 @@ def measure_restores(
             _delete_databases(world, keep=uri)
         _delete_databases(world, keep="")
         world.kill(1)
-
-
-def _restore_with_script(world: World, uri: str, folder: Path) -> float:
-    """Download and restore a snapshot, start etcd on it, and return the seconds until that etcd is healthy."""
-    playground, (bucket, _, key) = world.playground, uri.removeprefix("s3://").partition("/")
-    binary = playground.etcd_binaries[playground.default_etcd_version]
-    identity = Identity("script", "script-1", f"{playground.network}.250.1")
-    url = playground.client("s3").generate_presigned_url("get_object", {"Bucket": bucket, "Key": key})
-    work = folder / "restore-script"
-    work.mkdir(parents=True)
-    options = [f"--data-dir={work}/{identity.name}.data", f"--name={identity.name}"]
-    options += [f"--initial-cluster={identity.name}={identity.peer_url}"]
-    options += [f"--initial-advertise-peer-urls={identity.peer_url}"]
-    tls = ssl.create_default_context(cafile=playground.certificate_path)
-    started_at = time.monotonic()
-    with urllib.request.urlopen(url, context=tls) as response, (work / "snapshot.db").open("wb") as file:  # noqa: S310 - This is the playground's S3.
-        shutil.copyfileobj(response, file, 1024 * 1024)
-    restore = [str(binary.with_name("etcdutl")), "snapshot", "restore", f"{work}/snapshot.db", *options]
-    subprocess.run(restore, check=True, capture_output=True)
-    environment = build_etcd_environment(MemberSpec(identity, "script"), {identity.name: identity.peer_url})
-    etcd = EtcdProcess(
-        binary, work, environment | {"ETCD_QUOTA_BACKEND_BYTES": STACK_PARAMETERS["QuotaBackendBytes"]}
-    )
-    try:
-        wait_until(lambda: is_member_healthy(identity.address), "etcd serves", TIMEOUT_SECONDS)
-        return time.monotonic() - started_at
-    finally:
-        etcd.kill()
-        shutil.rmtree(work)
 
 
 def _restore_with_stack(world: World, uri: str) -> dict[str, Any]:

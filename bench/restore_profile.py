@@ -19,7 +19,6 @@ STEPS = (
     "download and restore the snapshot, and start etcd",
     "check the stack, and end the command",
 )
-FINAL_SNAPSHOT_STEPS = STEPS[4:6]
 DOWNTIME_STEPS = STEPS[3:7]
 UPLOAD_FINISHED_MESSAGE = "read the data of a member: done"
 REPORT_PATTERN = re.compile(r"REPORT RequestId: \S+\s+Duration: (?P<milliseconds>[0-9.]+) ms")

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from bench.restore_profile import DOWNTIME_STEPS, FINAL_SNAPSHOT_STEPS
+from bench.restore_profile import DOWNTIME_STEPS
 
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""
@@ -16,8 +16,8 @@ SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
 """The two commands that resize a cluster."""
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
-MAX_RESTORE_RATIO = 1.5
-"""``etcd-resize restore`` may take at most this many times as long as the script."""
+MAX_RESTORE_RATIO = 1.25
+"""``etcd-resize restore`` may keep etcd down at most this many times as long as the script."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
 """The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU
 (https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
@@ -65,7 +65,7 @@ def summarize_command_measurements(measurements: Sequence[Mapping[str, Any]]) ->
 
 
 def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Compare the median durations of ``etcd-resize restore`` and of the script, for each amount of data.
+    """Compare the median downtimes of ``etcd-resize restore`` and of the script, for each amount of data.
 
     ``lambda_seconds`` estimates how long the functions' CPU time takes with the share of a vCPU that Lambda gives them.
     """
@@ -81,14 +81,14 @@ def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) ->
         )
         script_seconds, stack_seconds = (median(run["seconds"] for run in runs) for runs in (script, stack))
         cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
+        downtime = median(sum(run["profile"][step]["seconds"] for step in DOWNTIME_STEPS) for run in stack)
         rows.append(
             {
                 "megabytes": megabytes,
                 "rounds": len(stack),
                 "script_seconds": script_seconds,
                 "stack_seconds": stack_seconds,
-                "final_snapshot_seconds": _compute_median_step_seconds(stack, FINAL_SNAPSHOT_STEPS),
-                "downtime_seconds": _compute_median_step_seconds(stack, DOWNTIME_STEPS),
+                "downtime_seconds": downtime,
                 "function_cpu_seconds": cpu_seconds,
                 "lambda_seconds": cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES,
                 "function_peak_megabytes": max(run["function_peak_megabytes"] for run in stack),
@@ -97,15 +97,10 @@ def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) ->
                     for step, figures in stack[-1]["profile"].items()
                 },
                 "log": stack[-1]["log"],
-                "reached": stack_seconds <= MAX_RESTORE_RATIO * script_seconds,
+                "reached": downtime <= MAX_RESTORE_RATIO * script_seconds,
             }
         )
     return rows
-
-
-def _compute_median_step_seconds(restores: Sequence[Mapping[str, Any]], steps: Sequence[str]) -> float:
-    """Return the median of the time that these restores have spent in the given steps."""
-    return float(median(sum(restore["profile"][step]["seconds"] for step in steps) for restore in restores))
 
 
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -122,7 +117,9 @@ def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str
         "megabytes": growths[0]["megabytes"],
         "rounds": len(select_values(STACK_METHOD, "seconds")),
     }
-    for method in (SCRIPT_METHOD, STACK_METHOD):
+    methods = dict.fromkeys(growth["way"] for growth in growths)
+    row["releases"] = [method for method in methods if method not in {SCRIPT_METHOD, STACK_METHOD}]
+    for method in methods:
         row[f"{method}_seconds"] = round(median(select_values(method, "seconds")), 2)
         row[f"{method}_write"] = round(median(select_values(method, "longest_write")), 2)
         row[f"{method}_longest_write"] = round(max(select_values(method, "longest_write")), 2)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-
 from bench import clients
 from bench.growth_methods import (
     INITIAL_SIZE,
@@ -56,11 +54,8 @@ class StackMethod:
         return growth
 
     def shrink(self) -> None:
-        """Update the stack back to ``INITIAL_SIZE`` members, and delete the leftover data and snapshots."""
-        removed = self._world.machines[INITIAL_SIZE:]
+        """Update the stack back to ``INITIAL_SIZE`` members, and delete the snapshots of that update."""
         self._world.resize(INITIAL_SIZE)
-        for machine in removed:
-            shutil.rmtree(machine.folder)
         self._delete_snapshots()
 
     def _delete_snapshots(self) -> None:

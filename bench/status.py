@@ -7,7 +7,6 @@ load on the machine affects both versions equally.
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 import tempfile
 import time
@@ -15,13 +14,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
-from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
+from bench.baseline import deploy_baseline, extract_baseline
+from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import machines
-from scripts.interface.files import list_release_archives
 
 MAX_SLOWDOWN = 1.10
 """On a healthy cluster, the command may take at most this many times as long as the earlier version."""
@@ -30,27 +29,6 @@ HEALTHY_SIZE, LARGE_SIZE, HANGING_MEMBERS = 3, 7, 3
 WARM_UP_ROUNDS, HANGING_ROUNDS = 2, 3
 COMMAND_TIMEOUT_SECONDS = 120.0
 _START_COMMAND = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
-
-
-def extract_baseline(revision: str, folder: Path) -> None:
-    """Extract the files of a git revision into ``folder``, or those of the latest release if ``revision`` is empty."""
-    archive = list_release_archives()[-1]
-    if revision:
-        archive = folder / "baseline.tar"
-        subprocess.run(["git", "archive", "--output", archive, revision], cwd=tools.ROOT, check=True)
-    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
-
-
-def deploy_baseline(playground: Playground, folder: Path) -> World:
-    """Build the version in ``folder``, and create a stack with it."""
-    world, build = World(playground, "before"), folder / "build"
-    options = ("--template-file", str(folder / "template.yaml"), "--build-dir", str(build))
-    playground.run_command("sam", "build", *options, timeout=SAM_TIMEOUT_SECONDS)
-    parameters = {"ClusterName": world.stack, "ClusterSize": str(HEALTHY_SIZE), "StabilizationSeconds": "0"}
-    deployment = playground.deploy(world.stack, parameters, template=build / "template.yaml")
-    if not deployment.ok:
-        raise PlaygroundError(f"{world.stack} is in {deployment.status}: {deployment.reason}")
-    return world
 
 
 def time_status(world: World, source: Path, healthy_members: int) -> float:
@@ -119,7 +97,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         extract_baseline(options.baseline, Path(baseline))
         playground.build()
         playground.package()
-        before, after = deploy_baseline(playground, Path(baseline)), World(playground, "after")
+        before, after = World(playground, "before"), World(playground, "after")
+        deploy_baseline(before, Path(baseline), {"ClusterSize": str(HEALTHY_SIZE)})
         after.resize(HEALTHY_SIZE, TimeoutSeconds="300")
         ratio = compare_on_healthy_clusters([(before, Path(baseline)), (after, tools.ROOT)], options.rounds)
         seconds = measure_with_hanging_members(after)

@@ -59,12 +59,14 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
     growths = [
         *build_measurements(SCRIPT_METHOD, (20, 1.5), megabytes=2000),
         *build_measurements(STACK_METHOD, (21, 0.4), megabytes=2000),
+        *build_measurements("0.7.0", (30, 0.6), megabytes=2000),
     ]
     page_lines = render_growth_table(
         summarize_growth_measurements(growths) | {"day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
     )
     row = "| 2000 MB | 1 | 20.0 | **21.0** | 1.50 (at most 1.50) | **0.40** (at most 0.40) | yes |"
     assert row in page_lines
+    assert "release 0.7.0 took 30.0 s with 2000 MB, and its longest write 0.60 s" in page_lines[-1]
     page = PAGE_FILE.read_text(encoding="utf-8")
     written = replace_between_markers(page, page_lines)
     assert row in written
@@ -92,25 +94,23 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
 @pytest.mark.parametrize(
     ("seconds", "figures"),
     [
-        (15.0, "15.0 | **1.50** | yes | 4.0 (27%) | 1.10 | 8.0"),
-        (16.0, "16.0 | **1.60** | no | 4.0 (25%) | 1.20 | 8.0"),
+        (6.4, "6.4 | 8.0 | **1.25** | yes | 16.0"),
+        (6.3, "6.3 | 8.0 | **1.27** | no | 16.0"),
     ],
 )
-def test_restore_goal_applies_to_the_whole_command_and_a_miss_is_reported(
-    seconds: float, figures: str
-) -> None:
+def test_restore_goal_applies_to_the_downtime_and_a_miss_is_reported(seconds: float, figures: str) -> None:
     profile = {step: {"seconds": 2, "function_cpu_seconds": 1, "server_cpu_seconds": 0.5} for step in STEPS}
     usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": profile, "log": []}
     restores = summarize_restore_measurements(
         [
-            {"megabytes": 2000, "way": SCRIPT_METHOD, "seconds": 10},
-            {"megabytes": 2000, "way": STACK_METHOD, "seconds": seconds, **usage},
+            {"megabytes": 2000, "way": SCRIPT_METHOD, "seconds": seconds},
+            {"megabytes": 2000, "way": STACK_METHOD, "seconds": 16, **usage},
         ]
     )
     ((marker, lines),) = render_tables(
         {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
     ).items()
-    assert f"| 2000 MB | 1 | 10.0 | {figures} |" in lines
+    assert f"| 2000 MB | 1 | {figures} |" in lines
     assert ("It is not reached with 2000 MB." in "".join(lines)) is ("no" in figures)
     assert "| 2000 MB | 10.0 | 35 | 130 |" in lines
     assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in lines

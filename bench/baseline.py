@@ -1,0 +1,33 @@
+"""Deploy an earlier version of this project, so that a benchmark can compare it with the current one."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
+from playground.host import tools
+from playground.load.world import World
+from scripts.interface.files import get_archive_version, list_release_archives
+
+
+def extract_baseline(version: str, folder: Path) -> None:
+    """Extract a stored release or a git revision into ``folder``. An empty ``version`` means the latest release."""
+    folder.mkdir(parents=True, exist_ok=True)
+    releases = [path for path in list_release_archives() if version in {"", get_archive_version(path)}]
+    archive = releases[-1] if releases else folder / "baseline.tar"
+    if not releases:
+        subprocess.run(["git", "archive", "--output", archive, version], cwd=tools.ROOT, check=True)
+    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
+
+
+def deploy_baseline(world: World, folder: Path, parameters: Mapping[str, str]) -> None:
+    """Build the version in ``folder``, and create the stack with it."""
+    build = folder / "build"
+    options = ("--template-file", str(folder / "template.yaml"), "--build-dir", str(build))
+    world.playground.run_command("sam", "build", *options, timeout=SAM_TIMEOUT_SECONDS)
+    parameters = {"ClusterName": world.stack, "StabilizationSeconds": "0", **parameters}
+    deployment = world.playground.deploy(world.stack, parameters, template=build / "template.yaml")
+    if not deployment.ok:
+        raise PlaygroundError(f"{world.stack} is in {deployment.status}: {deployment.reason}")
