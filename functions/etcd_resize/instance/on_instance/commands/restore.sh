@@ -108,6 +108,8 @@ replace_data() {
         download_snapshot "$file" || return
     fi
     build_data_directory "$file" || return
+    # Delete the download first, so that the sync need not write it to the disk.
+    rm -f "$DRAFT_DIR/db"
     ! id etcd >/dev/null 2>&1 || chown -R etcd: "$DATA"
     # A power cut must not leave the new data in place without its content.
     sync
