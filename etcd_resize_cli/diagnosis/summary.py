@@ -111,7 +111,7 @@ def _format_member_cells(member: ReportedMember) -> tuple[str, str, str, str]:
     return (
         role if member.healthy else "NOT HEALTHY",
         member.version or "?",
-        f"{member.db_size / MIB:.0f} MiB, {member.quota_used:.0%}" if member.version else "?",
+        _format_database_size(member),
         _format_image_age(member),
     )
 
@@ -207,3 +207,9 @@ def describe_resize(before: int, after: int) -> str:
         "The last members leave one at a time, after a snapshot."
         f" Then their instances are deleted.{even_size_warning}"
     )
+
+
+def _format_database_size(member: ReportedMember) -> str:
+    """Format the size of a member's database, with its share of the quota if that is known."""
+    share = f", {member.quota_used:.0%}" if member.quota_used else ""
+    return f"{member.db_size / MIB:.0f} MiB{share}" if member.version else "?"

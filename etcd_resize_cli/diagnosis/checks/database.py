@@ -67,7 +67,11 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     if is_full:
         text = "alarm NOSPACE: the database is full, so clients can only read and delete"
     finding = Finding("no-space", text, severity=Severity.OUTAGE if is_full else Severity.WARNING)
-    quota = min(get_quota_bytes(report, member) for member in report.members)
+    own_quotas = {managed.address: managed.quota for managed in report.managed}
+    quota = min(own_quotas.values(), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
+    foreign_names = [
+        member.name for member in _find_members_with_too_much_data(report) if member.address not in own_quotas
+    ]
     # A defragmentation needs all voters, and a lost one cannot be replaced while the database is full.
     is_deadlocked = is_full and any(
         voter.condition == Condition.LOST for voter in situation.assessment.voters
@@ -77,6 +81,11 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
         yield replace(finding, actions=(action,), obstacle=find_obstacle(DEFRAGMENT, situation))
     elif not is_deadlocked and (history_finding := load.attribute_to_history(finding, situation)):
         yield history_finding
+    elif foreign_names:
+        remedy = (
+            f"raise --quota-backend-bytes on {', '.join(foreign_names)}, which this stack does not manage"
+        )
+        yield replace(finding, remedy=remedy)
     elif quota >= MAX_QUOTA_BYTES:
         text += ". The quota cannot be larger"
         yield replace(finding, text=text, remedy="first delete keys", actions=(DEFRAGMENT,))
@@ -90,13 +99,13 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
 
 def can_defragment_free_enough_space(report: HealthReport) -> bool:
     """Return whether defragmentation would bring the database of every member well below its quota."""
-    return all(
-        member.db_in_use < MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT * get_quota_bytes(report, member)
+    return not _find_members_with_too_much_data(report)
+
+
+def _find_members_with_too_much_data(report: HealthReport) -> list[ReportedMember]:
+    """Return the members whose database is known to stay close to its quota after a defragmentation."""
+    return [
+        member
         for member in report.members
-    )
-
-
-def get_quota_bytes(report: HealthReport, member: ReportedMember) -> int:
-    """Return the maximum size of a member's database in bytes."""
-    quotas = {managed.address: managed.quota for managed in report.managed}
-    return quotas.get(member.address, int(ETCD_DEFAULTS["QuotaBackendBytes"]))
+        if member.db_in_use * member.quota_used > MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT * member.db_size
+    ]

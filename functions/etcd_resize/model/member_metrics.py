@@ -33,6 +33,8 @@ class MemberMetrics:
     """When the process started, in seconds since the epoch."""
     open_files: int | None = None
     max_open_files: int | None = None
+    quota: int | None = None
+    """The maximum size of the database in bytes."""
     leader_changes: int | None = None
     fsyncs: int | None = None
     """How often the write-ahead log was flushed to the volume."""
@@ -68,6 +70,7 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
         started_at=_find_value(page, "process_start_time_seconds"),
         open_files=_find_count(page, "process_open_fds"),
         max_open_files=_find_count(page, "process_max_fds"),
+        quota=_find_count(page, "etcd_server_quota_backend_bytes"),
         leader_changes=_find_count(page, "etcd_server_leader_changes_seen_total"),
         fsyncs=fsyncs,
         slow_fsyncs=None if fsyncs is None or fast_fsyncs is None else fsyncs - fast_fsyncs,

@@ -235,6 +235,13 @@ def test_members_with_a_smaller_quota_than_the_others_only_have_to_be_replaced()
     assert get_recommended_command(health, parameters=settings) == "etcd-resize replace --all"
 
 
+def test_own_members_are_not_replaced_because_another_owners_member_is_nearly_full() -> None:
+    foreign = build_member(4, db_size=GIB, db_in_use=GIB, quota_used=0.9)
+    findings = diagnose_problems(parse_situation(build_health_report(*HEALTHY_MEMBERS, foreign), ()))
+    (finding,) = (finding for finding in findings if finding.kind == "no-space")
+    assert (finding.actions, "raise --quota-backend-bytes on etcd-4" in finding.remedy) == ((), True)
+
+
 def test_an_instance_type_with_enough_memory_is_not_changed() -> None:
     assert find_instance_type_with_enough_memory("r7g.large", 8 * GIB) == ""
     assert find_instance_type_with_enough_memory("t4g.medium", 4 * GIB) == "t4g.large"

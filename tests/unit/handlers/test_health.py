@@ -168,6 +168,14 @@ def test_foreign_members_are_reported_but_not_counted_as_own() -> None:
     )
 
 
+def test_quota_of_a_foreign_member_comes_from_its_metrics_and_is_never_assumed() -> None:
+    world = MonitoredStack(1, existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    world.etcd.size = QUOTA_BYTES // 2
+    world.etcd.metrics[world.etcd.members[0].id] = {"quota": 4 * QUOTA_BYTES}
+    usage = {entry.member.name: entry.quota_used for entry in world.build_health_report().members}
+    assert usage == {"m1": 1 / 8, "m2": 0, "etcd-1": 1 / 2}
+
+
 def test_fewer_members_than_desired_degrade_cluster(world: MonitoredStack) -> None:
     world.change_state(
         reconciled_member_lists=((*world.initial_entries, "etcd-4@10.0.0.5/i-4", "etcd-5@10.0.0.6/i-5"),)

@@ -158,7 +158,7 @@ class MemberReport:
     lag: int
     """The number of Raft entries by which the member is behind the most advanced member."""
     quota_used: float
-    """Database size divided by the quota."""
+    """Database size divided by the quota, or 0 if a member of another owner does not report its quota."""
     write_seconds: float | None = None
     """Duration of the test write; None if there was none or it failed."""
     certificate_days: float | None = None

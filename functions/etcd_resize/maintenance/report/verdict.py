@@ -32,7 +32,6 @@ from etcd_resize.model.report import (
     HEALTHY,
     UNAVAILABLE,
 )
-from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.planning.assessment import Quorum, assess_view
 from etcd_resize.planning.causes import find_partition
 from etcd_resize.planning.replacement import is_newer_image
@@ -93,6 +92,8 @@ def _build_member_report(member: Member, observed: Observations, view: ClusterVi
     if data_gone := bool(managed and managed.identity in observed.members_without_data):
         problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
     highest_applied = max(member.health.raft_index - member.health.pending_entries for member in view.members)
+    reported_quotas = (observed.metrics[host].quota for host in member.hosts if host in observed.metrics)
+    quota = managed.quota if managed else next(reported_quotas, None)
     image = managed.image if managed else ""
     created, newest = observed.image_creation_times.get(image), observed.newest_image
     return MemberReport(
@@ -100,7 +101,7 @@ def _build_member_report(member: Member, observed: Observations, view: ClusterVi
         is_leader=member == view.leader,
         healthy=health.serving and not problem,
         lag=highest_applied - (health.raft_index - health.pending_entries) if health.reachable else 0,
-        quota_used=health.db_size / (managed.quota if managed else int(ETCD_DEFAULTS["QuotaBackendBytes"])),
+        quota_used=health.db_size / quota if quota else 0.0,
         write_seconds=voter_test.write_seconds,
         certificate_days=None
         if voter_test.certificate_expiry is None
