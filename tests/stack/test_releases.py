@@ -22,7 +22,7 @@ from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import Observation, enter_stopping
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
 from scripts import prepack
@@ -30,6 +30,7 @@ from scripts.interface import files
 from tests.support.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.cluster_keys import read_test_keys
 from tests.support.doc_shell import DocShell
+from tests.support.installers import KUBEADM, run_installer_cluster
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -387,3 +388,43 @@ def test_release_0_6_cannot_command_a_new_instance_but_can_replace_it(
     shell.run_commands(["etcd-resize replace return-1"])
     assert try_credentials_on_each_member(credentials, world) == [False]
     assert read_test_keys(world) == {b"kept"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "release",
+    [archive for archive in files.list_release_archives() if "0.7.0" in archive.name],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_update(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "migrated")
+    with run_installer_cluster(KUBEADM, playground, tmp_path / "old", size=1) as old:
+        old.run_etcdctl("put", "key", "before")
+        old_id = old.run_etcdctl("member", "list").partition(",")[0]
+        parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
+        joined = playground.deploy(
+            world.stack, parameters | old.prepare_join_parameters(playground), template=release.template
+        )
+        assert joined.ok, joined.reason
+        machines, shell = world.fingerprint_machines(), DocShell(world, tmp_path / "shell")
+        (snapshot,) = shell.run_commands(["etcd-resize snapshot"]).split()
+
+        def remove_old_member() -> bool:
+            old.try_etcdctl("member", "remove", old_id, endpoints=world.endpoints)
+            return old_id not in old.run_etcdctl("member", "list", endpoints=world.endpoints)
+
+        wait_until(remove_old_member, "the old member is removed", interval=SLOW_POLL_INTERVAL_SECONDS)
+        # Release 0.7 could not undo an import, so the update and the import must be two deployments.
+        refused = playground.deploy(world.stack, {"ClusterSize": "2", "ExistingEndpoints": ""})
+        assert refused.status == "UPDATE_ROLLBACK_COMPLETE", refused
+        assert "first deploy the release with the previous ExistingEndpoints" in refused.reason
+        assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
+        world.resize(2, ExistingEndpoints="")
+        assert world.fingerprint_machines() == machines
+
+        old.run_etcdctl("put", "key", "after", endpoints=world.endpoints)
+        shell.run_commands([f"etcd-resize restore {snapshot} --yes"])
+        assert old.run_etcdctl("get", "key", endpoints=world.endpoints).split() == ["key", "before"]
