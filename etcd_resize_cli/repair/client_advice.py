@@ -45,8 +45,13 @@ def describe_client_steps(summary: LeaseSummary | None, *, had_users: bool = Fal
         yield (
             f"The Patroni clusters {format_names(summary.paused_prefixes)} will be paused, so that no outdated"
             " PostgreSQL takes over. A primary that becomes read-only while etcd is down stays so until you resume"
-            " its cluster. When etcd is back, follow these steps for each cluster:"
+            " its cluster."
         )
+        yield (
+            "Before you confirm, run pg_ctl stop on each node where PostgreSQL runs without Patroni. It may be a former"
+            " primary, which would take over when its Patroni starts."
+        )
+        yield "When etcd is back, follow these steps for each cluster:"
         yield from _describe_resume_steps(summary)
     if unpaused := _find_unpaused_prefixes(summary):
         yield f"The Patroni clusters {format_names(unpaused)} will not be paused."

@@ -133,6 +133,10 @@ class Node:
                 start_new_session=True,
             )
 
+    @property
+    def is_patroni_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
     def send_signal(self, number: int) -> None:
         """Send a signal to Patroni."""
         assert self._process

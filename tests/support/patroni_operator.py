@@ -70,6 +70,12 @@ class Operator:
         self._nodes = list(nodes)
         self._scope = self._nodes[0].settings.scope
 
+    def prepare_for_recovery(self) -> None:
+        """Stop PostgreSQL on each node where it runs without Patroni, as the command asks before its confirmation."""
+        for node in self._nodes:
+            if not node.is_patroni_running:
+                node.run_as_postgres(STOP_POSTGRESQL)
+
     def resume_paused_cluster(self) -> None:
         """Follow the section "Resume a paused cluster"."""
         if self._has_kept_primary():

@@ -7,7 +7,7 @@ import os
 import random
 import signal
 from collections.abc import Iterable
-from itertools import combinations, product
+from itertools import combinations, product, starmap
 from typing import NamedTuple
 
 from playground.host import tools
@@ -41,6 +41,8 @@ class Case(NamedTuple):
     synchronous_mode: bool = False
     failsafe_mode: bool = False
     version: str = tools.DEFAULT_PATRONI_VERSION
+    crashes_only_patroni: bool = False
+    """Whether the former primary's PostgreSQL survives the crash, and keeps running as a primary."""
 
 
 def list_possible_cases() -> list[Case]:
@@ -58,7 +60,7 @@ def list_possible_cases() -> list[Case]:
     )
     return [
         case
-        for case in map(Case._make, values)
+        for case in starmap(Case, values)
         if case.event not in CRASH_EVENTS or (case.is_rival_behind and case.rival != "slow")
     ]
 
@@ -146,7 +148,7 @@ class Scenario:
             self._rival.run_commands([f"patronictl switchover --candidate {self._primary.name} --force"])
             self._rival.wait_for_query_result("select received_tli from pg_stat_wal_receiver", "2")
         elif self.case.event in CRASH_EVENTS:
-            self._rival.tear_down()
+            (self._rival.kill if self.case.crashes_only_patroni else self._rival.tear_down)()
             self._rival.write_configuration(self._rival.settings)
             # Name the successor, and let the lock expire at once.
             self._etcd.run_etcdctl(

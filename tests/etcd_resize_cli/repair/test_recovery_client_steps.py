@@ -20,6 +20,7 @@ def test_restore_names_the_live_patroni_cluster_before_it_asks_and_at_its_end() 
     recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
     question, _, result = operations.output.getvalue().partition("are paused, and may be read-only")
     assert "/service/orders/ will be paused" in question
+    assert "run pg_ctl stop on each node where PostgreSQL runs without Patroni" in question
     assert "patronictl resume orders" in result
     assert "/restore/revoked/" in next(iter(world.machines.values())).join_command
 

@@ -24,6 +24,7 @@ def play_until_etcd_is_back(site: Site, cases: Sequence[Case]) -> list[Scenario]
     run_for_each(Scenario.start_nodes, scenarios)
     snapshot = site.etcd.take_snapshot()
     run_for_each(Scenario.change_primary_and_write, scenarios)
+    run_for_each(lambda scenario: scenario.operator.prepare_for_recovery(), scenarios)
     live = site.etcd.find_patroni_clusters()
     member_data = site.etcd.stop()
     run_for_each(Scenario.play_outage, scenarios)
@@ -42,6 +43,11 @@ def check_procedure(site: Site, cases: Sequence[Case]) -> None:
 @pytest.mark.ci
 def test_no_row_is_lost_if_a_crashed_former_primary_boots_after_a_rebuild(site: Site) -> None:
     check_procedure(site, [FORMER_PRIMARY_BOOTS])
+
+
+@pytest.mark.long
+def test_no_row_is_lost_if_a_former_primary_has_kept_running_without_patroni(site: Site) -> None:
+    check_procedure(site, [FORMER_PRIMARY_BOOTS._replace(crashes_only_patroni=True)])
 
 
 @pytest.mark.long
