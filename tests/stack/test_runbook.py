@@ -258,11 +258,12 @@ def test_etcdctl_takes_one_endpoint_after_connect(desk: DocShell) -> None:
     assert "conflicting environment variable" in flag
 
 
-def test_command_prints_logs_of_functions(desk: DocShell) -> None:
+def test_command_prints_logs_of_functions(playground: Playground, desk: DocShell) -> None:
     assert "etcd-1" in desk.run_commands(LOGS_COMMANDS)
-    desk.run_commands(["etcd-resize status", "etcd-resize snapshot"])
+    playground.invoke_function("etcd", "Watch/ClusterHealth", {})  # Only a scheduled check logs its report.
+    desk.run_commands(["etcd-resize snapshot"])
     assert "etcd-1" in desk.run_commands(PAGE[HEALTH_LOG_SECTION][0])
-    assert "snapshot of etcd/" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
+    assert "REPORT RequestId" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
 
 
 def stop_etcd(machine: Machine) -> None:
