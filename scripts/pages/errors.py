@@ -24,8 +24,9 @@ the advice from
 
 ## Checks before a deployment
 
-The `etcd-resize` command looks for some common problems before it launches any instance. It skips a check if you lack \
-the permissions for it.
+The `etcd-resize` command looks for some common problems before it launches any instance. If you lack \
+[a permission](permissions.md), it says which
+check it has skipped.
 
 | Check | What happens |
 |---|---|
