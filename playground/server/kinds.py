@@ -132,7 +132,8 @@ class MinistackHandler(ResourceHandler):
 
     def create(self, request: ResourceRequest) -> ResourceResult:
         """Create the resource through ministack."""
-        parts.NAME_SEED.set("")
+        # IAM is global, so stacks of the same name in two regions must get different names for their roles.
+        parts.NAME_SEED.set(parts.get_region() if request.type.startswith("AWS::IAM::") else "")
         with self._get_lock(request), record_operation_in_journal(request, "create") as journal_fields:
             physical_id, attributes = parts.provision_resource(
                 request.type, request.logical_id, request.properties, request.stack.name

@@ -81,6 +81,7 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
 
     restored = new_world(playground.with_region("eu-west-1"), "far")
     desk.run_commands(RESTORE_COMMANDS)
+    assert len({world.playground.get_physical_ids("far")["ProviderRole"] for world in (lost, restored)}) == 2
     assert client.run_etcdctl(restored, "get", "k", "--print-value-only") == "before\n"
     client.run_etcdctl(restored, "put", "k", "after")
     restored.resize(2)  # The same CA issues the second member's certificate.
