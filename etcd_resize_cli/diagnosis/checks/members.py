@@ -169,10 +169,7 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
             action = suggest_reconciliation(situation)
         text = ". ".join(map(_describe_failure, members))
         may_be_hidden = any(
-            member.may_vote
-            and not member.is_responding
-            and (not member.cause or member.cause.kind == "unknown")
-            for member in members
+            member.may_vote and not member.is_responding and not member.has_known_cause for member in members
         )
         remedy = (
             f"a restart has not helped. If clients can reach it, {ACCESS_REMEDY}" if may_be_hidden else ""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.assessment import (
+    AssessedMember,
     Condition,
     Quorum,
     can_form_quorum,
@@ -57,11 +58,18 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
         "quorum",
         f"the stack's functions see no quorum, but there may be one, because nothing shows that"
         f" {join_names(silent) or 'the members'} stopped working{details}",
-        f"first run etcdctl endpoint health on a client. If that succeeds, {ACCESS_REMEDY}. If it fails, run"
-        f" {REPAIR_COMMAND}, which asks before it restarts a running instance",
+        f"first run etcdctl endpoint health on a client. If that succeeds, {_suggest_remedy_for_silence(silent)}."
+        f" If it fails, run {REPAIR_COMMAND}, which asks before it restarts a running instance",
         (REPAIR,),
         members=tuple(voter.name for voter in silent),
     )
+
+
+def _suggest_remedy_for_silence(voters: Collection[AssessedMember]) -> str:
+    """Return the remedy for voters that do not answer. A firewall is suspected only if no other cause is known."""
+    if voters and all(voter.has_known_cause for voter in voters):
+        return f"remove the cause that is reported for {join_names(voters)}"
+    return ACCESS_REMEDY
 
 
 def explain_why_repair_should_wait(situation: Situation) -> str:
@@ -84,7 +92,7 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
     blocked = [voter for voter in intact if voter.cause and voter.cause.kind in KINDS_THAT_KEEP_DATA]
     if len(intact) - len(blocked) < compute_quorum_size(len(voters)) <= len(intact):
         return (
-            f"Nothing shows that the data of {join_names(blocked)} is damaged, so remove the cause below first."
+            f"Nothing shows that the data of {join_names(blocked)} is damaged, so remove the reported cause first."
             f" Run {REPAIR_COMMAND} only if the quorum does not return then"
         )
     return ""
@@ -105,7 +113,12 @@ def check_hidden_voters(situation: Situation) -> Iterator[Finding]:
             f"the cluster has a quorum, so {subject} is running, although it does not answer the stack's functions."
             " Stopping it could cost the quorum"
         )
-        yield Finding("unhealthy", text, ACCESS_REMEDY, members=tuple(voter.name for voter in unseen))
+        yield Finding(
+            "unhealthy",
+            text,
+            _suggest_remedy_for_silence(unseen),
+            members=tuple(voter.name for voter in unseen),
+        )
 
 
 def find_unfenced_instances(situation: Situation) -> list[MemberInstance]:

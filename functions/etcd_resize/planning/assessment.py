@@ -90,6 +90,11 @@ class AssessedMember:
         return self.condition in {Condition.SERVING, Condition.RESPONDING}
 
     @property
+    def has_known_cause(self) -> bool:
+        """Return whether there is evidence of why the member does not serve."""
+        return self.cause is not None and self.cause.kind != "unknown"
+
+    @property
     def may_vote(self) -> bool:
         """Return whether the quorum could be relying on this member."""
         return self.role == Role.VOTER and self.condition not in {Condition.DOWN, Condition.LOST}

@@ -157,7 +157,7 @@ def _suggest_remedies(assessment: Assessment, stopping: Collection[AssessedMembe
     links, remedies = assessment.report.links, []
     if any(voter not in stopping for voter in assessment.unhealthy_voters):
         remedies.append("first restart the members that are down")
-    if any(member.condition == Condition.UNSEEN for member in stopping):
+    if any(member.condition == Condition.UNSEEN and not member.has_known_cause for member in stopping):
         remedies.append(ACCESS_REMEDY)
     if links and links.broken:
         remedies.append(f"{links.describe_broken_links()}: {NETWORK_REMEDY}")
