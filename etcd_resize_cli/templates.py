@@ -52,12 +52,12 @@ class TemplateEvaluator:
         )
         if properties is None:
             raise CommandError("the stack is of release 0.2, whose settings cannot be rebuilt")
-        return {name: _stringify_property(self._evaluate(value)) for name, value in properties.items()}
+        return {name: _stringify_property(self.evaluate(value)) for name, value in properties.items()}
 
-    def _evaluate(self, value: Any) -> Any:
+    def evaluate(self, value: Any) -> Any:
         """Evaluate the intrinsic functions in a value. Raise CommandError for an unsupported function."""
         if isinstance(value, list):
-            return [self._evaluate(entry) for entry in value]
+            return [self.evaluate(entry) for entry in value]
         if not isinstance(value, Mapping) or len(value) != 1:
             return value
         ((function, arguments),) = value.items()
@@ -66,13 +66,13 @@ class TemplateEvaluator:
             "Fn::GetAtt": lambda operands: self._resolve_reference(
                 operands if isinstance(operands, str) else ".".join(operands)
             ),
-            "Fn::If": lambda operands: self._evaluate(
+            "Fn::If": lambda operands: self.evaluate(
                 operands[1 if self._evaluate_condition({"Condition": operands[0]}) else 2]
             ),
             "Fn::Sub": self._evaluate_sub,
-            "Fn::Join": lambda operands: operands[0].join(map(str, self._evaluate(operands[1]))),
-            "Fn::Split": lambda operands: str(self._evaluate(operands[1])).split(operands[0]),
-            "Fn::Select": lambda operands: self._evaluate(operands[1])[int(operands[0])],
+            "Fn::Join": lambda operands: operands[0].join(map(str, self.evaluate(operands[1]))),
+            "Fn::Split": lambda operands: str(self.evaluate(operands[1])).split(operands[0]),
+            "Fn::Select": lambda operands: self.evaluate(operands[1])[int(operands[0])],
         }
         if function not in functions:
             raise CommandError(
@@ -83,7 +83,7 @@ class TemplateEvaluator:
     def _evaluate_sub(self, operands: Any) -> str:
         """Evaluate the operands of ``Fn::Sub``."""
         text, variables = (operands, {}) if isinstance(operands, str) else operands
-        names = {name: str(self._evaluate(variable)) for name, variable in variables.items()}
+        names = {name: str(self.evaluate(variable)) for name, variable in variables.items()}
         return _SUB_VARIABLE_PATTERN.sub(
             lambda match: names.get(match[1]) or self._resolve_reference(match[1]), text
         )
@@ -94,7 +94,7 @@ class TemplateEvaluator:
             case "Condition":
                 return self._evaluate_condition(self.body["Conditions"][operands])
             case "Fn::Equals":
-                first, second = map(self._evaluate, operands)
+                first, second = map(self.evaluate, operands)
                 return bool(_stringify_property(first) == _stringify_property(second))
             case "Fn::Not":
                 return not self._evaluate_condition(operands[0])

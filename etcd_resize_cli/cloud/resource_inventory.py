@@ -23,9 +23,10 @@ from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.planning import vpc
-from etcd_resize_cli.cloud import image_parameter
+from etcd_resize_cli.cloud import image_parameter, security_groups
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.security_rules import Rule
 from etcd_resize_cli.cloud.stacks import (
     INCOMPLETE_STATUSES,
     ROLLBACK_FAILED_STATUS,
@@ -136,6 +137,8 @@ class Inventory:
     deleted_image_parameter: image_parameter.DeletedParameter | None = None
     """The image's SSM parameter, if it is deleted. It is not a stack resource, and snapshots and recovery work
     without it."""
+    missing_rules: tuple[Rule, ...] = ()
+    """The rules that the stack's security groups lack."""
 
     def list_problems(self, status: str) -> list[Problem]:
         """Return a ``Problem`` for each kind of missing or damaged resource, in the order in which to fix them.
@@ -221,6 +224,8 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             _find_missing_alarms, account, [resource for resource in resources if resource.type == ALARM_TYPE]
         )
         template = template_future.result()
+        physical_ids = {resource.logical_id: resource.physical_id for resource in resources}
+        rules_future = pool.submit(security_groups.find_missing_rules, account, stack, template, physical_ids)
         artifacts = {
             resource: get_artifact_location(template["Resources"].get(resource.logical_id, {}))
             for resource in resources
@@ -269,6 +274,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             *watch_inventory.missing_artifacts,
         ),
         tuple(fault for fault in faults if isinstance(fault, Damage)),
+        missing_rules=rules_future.result(),
     )
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import chain, pairwise
 
 PROGRAM = "etcd-resize"
 
@@ -50,19 +52,30 @@ class ExternalCommand:
     line: str
 
 
-Action = Subcommand | Restart | Replace | ExternalCommand
+@dataclass(frozen=True)
+class AwsCommand:
+    """Run the AWS CLI with the user's region and profile."""
+
+    words: tuple[str, ...]
+
+
+Action = Subcommand | Restart | Replace | ExternalCommand | AwsCommand
 REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment",)), Subcommand(("snapshot",))
 COMPACT = Subcommand(("defragment", "--compact"))
 
 
 def format_actions(actions: Iterable[Action], options: str = "") -> str:
     """Format actions as one line for a shell. ``options`` has the user's global options, such as ``--stack``."""
-    return " && ".join(
-        action.line
-        if isinstance(action, ExternalCommand)
-        else " ".join(filter(None, (PROGRAM, options, *action.words)))
-        for action in actions
-    )
+    return " && ".join(_format_action(action, options) for action in actions)
+
+
+def _format_action(action: Action, options: str) -> str:
+    if isinstance(action, ExternalCommand):
+        return action.line
+    if isinstance(action, AwsCommand):
+        pairs = (pair for pair in pairwise(shlex.split(options)) if pair[0] in {"--region", "--profile"})
+        return shlex.join(("aws", *action.words, *chain(*pairs)))
+    return " ".join(filter(None, (PROGRAM, options, *action.words)))
 
 
 def parse_actions(line: str) -> tuple[Action, ...]:

@@ -9,6 +9,7 @@ from etcd_resize.model.report import (
     HEALTHY,
 )
 from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.diagnosis.checks.network import check_client_rules, check_cluster_rules
 from etcd_resize_cli.diagnosis.checks.quorum import check_unfenced_instances
 from etcd_resize_cli.diagnosis.findings import choose_next_command, serialize_finding
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
@@ -22,8 +23,9 @@ def build_status_document(stack: str, situation: Situation) -> dict[str, Any]:
     Unlike the text, ``state`` is degraded while members join or leave.
     """
     report, findings = situation.report, diagnose_problems(situation)
-    problems = [*map(str, situation.resource_problems)]
+    problems = [*map(str, (*check_cluster_rules(situation), *situation.resource_problems))]
     warnings = [*map(str, filter(None, (situation.outdated_role, *check_unfenced_instances(situation))))]
+    warnings += map(str, check_client_rules(situation))
     zone_problems = filter(None, (*situation.zone_problems, situation.layout_warning))
     warnings += (
         f"{problem}. Run: {problem.command}" if problem.command else str(problem) for problem in zone_problems

@@ -132,6 +132,7 @@ def observe_cluster(
         schedules_future.result(),
         errors.Problem("stack", health.text[0]) if health.text and not health.state else report_error,
         resource_problems=resource_problems,
+        missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
     )
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from etcd_resize.planning.assessment import Quorum
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
     Replace,
     format_actions,
     parse_actions,
 )
-from etcd_resize_cli.diagnosis.checks import database, load, members, quorum, stack
+from etcd_resize_cli.diagnosis.checks import database, load, members, network, quorum, stack
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -39,19 +40,22 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         remedy = f"{warning.remedy}. Run: {command}" if command else warning.remedy
         findings.append(Finding("zone", f"Warning: {warning.text}", remedy, severity=Severity.NOTICE))
     if quorum.explain_why_repair_should_wait(situation):
-        return [replace(finding, actions=()) for finding in findings]
+        # A missing rule can be the very cause that has to be removed first.
+        causes = [*network.check_cluster_rules(situation)]
+        return [finding if finding in causes else replace(finding, actions=()) for finding in findings]
     return [_check_actions(finding, situation) for finding in findings]
 
 
 def _run_checks(situation: Situation) -> Iterator[Finding]:
     """Yield the findings of all checks. A finding ranks above those whose remedies need it to be fixed."""
     has_report = bool(situation.report.state)
+    yield from network.check_cluster_rules(situation)
     if has_report:
-        yield from quorum.check_unfenced_instances(situation)
-        yield from quorum.check_quorum(situation)
-        yield from members.check_causes(situation)
-        yield from quorum.check_hidden_voters(situation)
+        yield from _check_availability(situation)
     yield from map(Finding.from_problem, situation.resource_problems)
+    # A rule for clients may have been deleted on purpose, so it must not hide the command that repairs the cluster.
+    if situation.is_healthy:
+        yield from network.check_client_rules(situation)
     if not has_report:
         yield from stack.check_stack_status(situation)
     for problem in situation.report.select_problems("downgrade"):
@@ -70,6 +74,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
     yield from members.check_version_mismatch(situation)
     yield from members.check_members_to_replace(situation)
+    if not situation.is_healthy:
+        yield from network.check_client_rules(situation)
     yield from members.check_slow_members(situation)
     yield from load.check_memory_kills(situation)
     yield from load.check_open_files(situation)
@@ -78,6 +84,21 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from stack.check_orphaned_instances(situation)
     if situation.report_error:
         yield Finding.from_problem(situation.report_error)
+
+
+def _check_availability(situation: Situation) -> Iterator[Finding]:
+    """Yield the findings about the quorum, and the reasons why members do not serve.
+
+    The advice for an unknown quorum is a list of things to check, so causes that have evidence rank above it.
+    """
+    yield from quorum.check_unfenced_instances(situation)
+    causes = [*members.check_causes(situation)]
+    is_quorum_unknown = situation.assessment.quorum == Quorum.UNKNOWN
+    leading_causes = [cause for cause in causes if is_quorum_unknown and cause.kind != "unknown"]
+    yield from leading_causes
+    yield from quorum.check_quorum(situation)
+    yield from (cause for cause in causes if cause not in leading_causes)
+    yield from quorum.check_hidden_voters(situation)
 
 
 def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ from functools import cached_property
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.membership import PEER_PORT
 from etcd_resize.model.report import (
     DEGRADED,
     HEALTHY,
@@ -18,6 +19,7 @@ from etcd_resize.planning.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.slowness import Slowness, assess_slowness
+from etcd_resize_cli.cloud.security_rules import Rule
 
 TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
 """The kinds of problems that a stack update causes, and that disappear when it finishes."""
@@ -43,6 +45,8 @@ class Situation:
     """The command that fixes the cause of the stack's last failure. Any other change would fail until it has run."""
     resource_problems: Sequence[Problem] = ()
     """The problems caused by stack resources that were deleted outside CloudFormation."""
+    missing_rules: Sequence[Rule] = ()
+    """The rules that the stack's security groups are known to lack."""
     outdated_role: Problem | None = None
     """The problem to report if the service role is known to be older than the stack's release."""
     failed_zones: Collection[str] = ()
@@ -90,12 +94,31 @@ class Situation:
         ]
 
     @property
+    def missing_cluster_rules(self) -> list[Rule]:
+        """Return the missing rules that the members or the functions need, as opposed to those for clients.
+
+        The rule for the members of an existing cluster is needed until these members are known to have left.
+        """
+        has_only_own_members = self.report.members and all(
+            member.is_own for member in self.assessment.members
+        )
+        return [
+            rule
+            for rule in self.missing_rules
+            if rule.peer_name
+            or rule.direction == "egress"
+            or (PEER_PORT in rule.ports and not has_only_own_members)
+        ]
+
+    @property
     def state(self) -> str:
-        """Return the report's state, corrected for a running update and for deleted resources."""
+        """Return the report's state, corrected for a running update and for deleted resources and rules."""
         state = self.report.state
         if state == DEGRADED and self.is_changing and not self.lasting_problems:
             state = HEALTHY
-        return DEGRADED if state == HEALTHY and self.resource_problems else state
+        return (
+            DEGRADED if state == HEALTHY and (self.resource_problems or self.missing_cluster_rules) else state
+        )
 
     @property
     def is_healthy(self) -> bool:

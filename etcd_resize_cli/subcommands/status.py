@@ -85,7 +85,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         return 0
     stack, situation, failures = _observe_until_healthy(account, name, arguments)
     if arguments.json:
-        if situation.report_error and not (situation.report.text or situation.resource_problems):
+        if situation.report_error and not (
+            situation.report.text or situation.resource_problems or situation.missing_cluster_rules
+        ):
             raise CommandError(str(situation.report_error))
         document = build_status_document(name, situation)
         print(json.dumps(document, indent=2))

@@ -98,6 +98,24 @@ def test_connections_run_out_before_the_file_descriptors_do(
     assert command == "restart etcd-2"
 
 
+@pytest.mark.parametrize(
+    ("answer", "cause"),
+    [
+        ({"open_files": 465, "max_open_files": 600}, "file descriptors"),
+        ({"cpu": PAUSED}, "too little CPU time"),
+    ],
+)
+def test_known_cause_of_a_single_silent_member_comes_first_and_no_firewall_is_suspected(
+    answer: dict[str, object], cause: str
+) -> None:
+    world = MonitoredStack(1)
+    world.stop_etcd(1, etcd_uptime_seconds=900, **answer)
+    text, command = run_status(world)
+    assert cause in text.splitlines()[0]
+    assert "firewall" not in text
+    assert command == "repair"
+
+
 def test_memory_kills_on_all_members_have_one_next_command(world: MonitoredStack) -> None:
     world.agent_answers.update({member.name: {"memory_kills": 2} for member in world.etcd.members})
     assert run_status(world)[1] == "replace --all InstanceType=t4g.medium"

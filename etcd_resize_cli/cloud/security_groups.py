@@ -1,0 +1,92 @@
+"""Query EC2 for the rules of a stack's security groups, to find those that were deleted outside CloudFormation."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from ipaddress import IPv4Network
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import paginate
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.security_rules import (
+    ALL_ADDRESSES,
+    FUNCTION_GROUP,
+    MEMBER_GROUP,
+    AddressRanges,
+    Direction,
+    Rule,
+    is_rule_missing,
+    list_required_rules,
+    parse_permission,
+)
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.templates import TemplateEvaluator
+
+RESPONSE_KEYS: Mapping[Direction, str] = {"ingress": "IpPermissions", "egress": "IpPermissionsEgress"}
+LOOKUP_ERRORS = (BotoCoreError, ClientError, CommandError, KeyError, ValueError)
+"""The errors of a failed call, of an incomplete response, and of a template that this release cannot evaluate."""
+
+
+def find_missing_rules(
+    account: Account, stack: Stack, template: Mapping[str, Any], physical_ids: Mapping[str, str]
+) -> tuple[Rule, ...]:
+    """Return the rules that the stack's security groups are known to lack. A failed lookup proves none missing.
+
+    The required rules come from the deployed ``template``, because they differ between releases. ``physical_ids`` has
+    the stack's resources by logical ID. If the groups are intact, this function makes a single call.
+    """
+    groups = {physical_ids[name]: name for name in (MEMBER_GROUP, FUNCTION_GROUP) if name in physical_ids}
+    if not groups:
+        return ()
+    evaluator = TemplateEvaluator(template, {**stack.parameters, **physical_ids, "AWS::NoValue": ""})
+    try:
+        required, actual = list_required_rules(evaluator, groups), _fetch_rules(account, groups)
+    except LOOKUP_ERRORS:
+        return ()
+    # The addresses of a peer matter only if the rules do not allow it wherever it is.
+    anywhere = {str(rule.peer): [ALL_ADDRESSES] for rule in required}
+    suspects = [
+        rule
+        for rule in required
+        if (rule.group, rule.direction) in actual
+        and is_rule_missing(rule, actual[rule.group, rule.direction], anywhere)
+    ]
+    ranges = _fetch_address_ranges(account, stack, suspects) if suspects else {}
+    return tuple(
+        rule for rule in suspects if is_rule_missing(rule, actual[rule.group, rule.direction], ranges)
+    )
+
+
+def _fetch_rules(account: Account, groups: Collection[str]) -> dict[tuple[str, Direction], list[Rule]]:
+    """Return the rules by group and direction. A list that EC2 has omitted is unknown, and has no entry."""
+    return {
+        (group["GroupId"], direction): [
+            rule
+            for permission in group[key]
+            for rule in parse_permission(group["GroupId"], direction, permission)
+        ]
+        for group in account.client("ec2").describe_security_groups(GroupIds=[*groups])["SecurityGroups"]
+        for direction, key in RESPONSE_KEYS.items()
+        if key in group
+    }
+
+
+def _fetch_address_ranges(account: Account, stack: Stack, rules: Collection[Rule]) -> AddressRanges:
+    """Return the ranges in which the peers of these rules can be, or an empty mapping if they cannot be read.
+
+    The stack's own security groups are used in its subnets. Any other group can be used in the whole VPC.
+    """
+    with suppress(*LOOKUP_ERRORS):
+        filters = [{"Name": "vpc-id", "Values": [stack.parameters["VpcId"]]}]
+        subnets = {
+            subnet["SubnetId"]: IPv4Network(subnet["CidrBlock"])
+            for subnet in paginate(account.client("ec2"), "describe_subnets", "Subnets", Filters=filters)
+            if "CidrBlock" in subnet
+        }
+        own_ranges = [subnets[subnet] for subnet in stack.parameters["SubnetIds"].replace(",", " ").split()]
+        return {str(rule.peer): own_ranges if rule.peer_name else [*subnets.values()] for rule in rules}
+    return {}

@@ -1,0 +1,165 @@
+"""Test which rules count as missing from the security groups, with the templates of all releases."""
+
+from __future__ import annotations
+
+import tarfile
+from functools import cache
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import yaml
+from botocore.exceptions import ClientError, EndpointConnectionError
+
+from etcd_resize_cli.cloud.security_groups import find_missing_rules
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.templates import TemplateLoader
+from playground.host.tools import ROOT
+
+MEMBERS, FUNCTIONS = "sg-members", "sg-functions"
+PHYSICAL_IDS = {
+    "MemberSecurityGroup": MEMBERS,
+    "ProviderSecurityGroup": FUNCTIONS,
+    "MembersReachMembers": "sgr-1",
+}
+PARAMETERS = {
+    "VpcId": "vpc-1",
+    "SubnetIds": "subnet-0, subnet-1",
+    "ClientCidr": "10.9.0.5/16",
+    "ClientSecurityGroupId": "sg-clients",
+    "PrometheusSecurityGroupId": "",
+    "ExistingSecurityGroupId": "",
+}
+ERRORS = (
+    ClientError({"Error": {"Code": "UnauthorizedOperation"}}, "Describe"),
+    EndpointConnectionError(endpoint_url="https://ec2.invalid"),
+)
+Permission = dict[str, Any]
+
+
+def allow(peer: str, first: int, last: int = 0, protocol: str = "tcp") -> Permission:
+    """Return a rule as EC2 describes it."""
+    fields = {
+        "sg": ("UserIdGroupPairs", "GroupId"),
+        "pl": ("PrefixListIds", "PrefixListId"),
+        "::": ("Ipv6Ranges", "CidrIpv6"),
+    }
+    key, field = fields.get(peer[:2], ("IpRanges", "CidrIp"))
+    return {"IpProtocol": protocol, "FromPort": first, "ToPort": last or first, key: [{field: peer}]}
+
+
+ALLOW_ALL = {"IpProtocol": "-1", "IpRanges": [{"CidrIp": "0.0.0.0/0"}]}
+INBOUND_RULES = {
+    FUNCTIONS: allow(FUNCTIONS, 2378, 2379),
+    MEMBERS: allow(MEMBERS, 2379, 2380),
+    "10.9.0.0/16": allow("10.9.0.0/16", 2379),
+    "sg-clients": allow("sg-clients", 2379),
+}
+
+
+@cache
+def read_template(archive: Path | None = None) -> Any:
+    """Return the template of a stored release, or that of the checkout."""
+    text = (ROOT / "template.yaml").read_bytes()
+    if archive:
+        with tarfile.open(archive) as release:
+            file = release.extractfile("template.yaml")
+            assert file
+            text = file.read()
+    return yaml.load(text, TemplateLoader)  # noqa: S506 - a SafeLoader
+
+
+def mock_ec2(deleted: str = "", *added: Permission, outbound: list[Permission] | None = None) -> Mock:
+    """Mock EC2 after the rule for one peer was deleted. ``outbound`` replaces the members' outbound rules."""
+    ec2, inbound = Mock(), [*(rule for peer, rule in INBOUND_RULES.items() if peer != deleted), *added]
+    ec2.describe_security_groups.return_value = {
+        "SecurityGroups": [
+            {
+                "GroupId": MEMBERS,
+                "IpPermissions": inbound,
+                "IpPermissionsEgress": [ALLOW_ALL] if outbound is None else outbound,
+            },
+            {"GroupId": FUNCTIONS, "IpPermissions": [], "IpPermissionsEgress": [ALLOW_ALL]},
+        ]
+    }
+    subnets = [{"SubnetId": f"subnet-{number}", "CidrBlock": f"10.0.{number}.0/24"} for number in range(3)]
+    ec2.get_paginator.return_value.paginate.return_value = [{"Subnets": subnets}]
+    return ec2
+
+
+def list_blocked_peers(ec2: Mock, archive: Path | None = None) -> list[str]:
+    stack = Stack("etcd", "etcd", "UPDATE_COMPLETE", PARAMETERS, {})
+    rules = find_missing_rules(Mock(client=lambda _: ec2), stack, read_template(archive), PHYSICAL_IDS)
+    return [str(rule.peer) for rule in rules]
+
+
+@pytest.mark.parametrize(
+    "archive",
+    [None, *sorted(ROOT.glob("tests/releases/*.tar.gz"))],
+    ids=lambda path: path.name if path else "checkout",
+)
+def test_each_deleted_rule_is_found_and_intact_groups_take_one_call(archive: Path | None) -> None:
+    assert list_blocked_peers(ec2 := mock_ec2(), archive) == []
+    assert len(ec2.method_calls) == 1
+    for peer in INBOUND_RULES:
+        assert list_blocked_peers(mock_ec2(peer), archive) == [peer]
+
+
+def test_release_without_an_agent_does_not_need_its_port() -> None:
+    ec2 = mock_ec2(FUNCTIONS, allow(FUNCTIONS, 2379))
+    assert list_blocked_peers(ec2, ROOT / "tests/releases/0.2.0.tar.gz") == []
+    assert list_blocked_peers(ec2) == [FUNCTIONS]
+
+
+@pytest.mark.parametrize(
+    ("peer", "substitutes", "is_accepted"),
+    [
+        (MEMBERS, [ALLOW_ALL], True),
+        (MEMBERS, [allow(MEMBERS, 2000, 3000, "6")], True),
+        (MEMBERS, [allow(MEMBERS, 2380), allow("10.0.0.0/16", 2379)], True),
+        (MEMBERS, [allow("10.0.0.0/23", 2379, 2380)], True),
+        (MEMBERS, [allow("pl-1", 2379, 2380)], True),
+        (MEMBERS, [allow("10.0.0.0/24", 2379, 2380)], False),
+        (MEMBERS, [allow(MEMBERS, 2379, 2380, "udp")], False),
+        (MEMBERS, [allow("::/0", 2379, 2380)], False),
+        (MEMBERS, [allow("sg-other", 2379, 2380)], False),
+        ("sg-clients", [allow("10.0.0.0/16", 2379)], True),
+        ("sg-clients", [allow("10.0.0.0/23", 2379)], False),
+        ("10.9.0.0/16", [allow("10.9.0.0/17", 2379), allow("10.9.128.0/17", 2379)], True),
+        ("10.9.0.0/16", [allow("10.9.0.0/17", 2379)], False),
+    ],
+)
+def test_other_rules_are_accepted_if_they_allow_the_same_traffic(
+    peer: str, substitutes: list[Permission], *, is_accepted: bool
+) -> None:
+    assert list_blocked_peers(mock_ec2(peer, *substitutes)) == ([] if is_accepted else [peer])
+
+
+@pytest.mark.parametrize(
+    ("outbound", "blocked"),
+    [
+        ([], [MEMBERS, "S3"]),
+        ([allow("pl-s3", 443)], [MEMBERS]),
+        ([allow(MEMBERS, 2379, 2380)], ["S3"]),
+        ([allow(MEMBERS, 2379, 2380), allow("pl-s3", 443)], []),
+    ],
+)
+def test_outbound_traffic_may_be_restricted_to_what_the_stack_needs(
+    outbound: list[Permission], blocked: list[str]
+) -> None:
+    assert list_blocked_peers(mock_ec2(outbound=outbound)) == blocked
+
+
+@pytest.mark.parametrize(
+    "response", [*ERRORS, {}, {"SecurityGroups": []}, {"SecurityGroups": [{"GroupId": MEMBERS}]}]
+)
+def test_failed_or_incomplete_lookup_proves_no_rule_missing(response: object) -> None:
+    assert list_blocked_peers(Mock(describe_security_groups=Mock(side_effect=[response]))) == []
+
+
+@pytest.mark.parametrize("error", ERRORS)
+def test_any_address_range_may_include_subnets_that_cannot_be_read(error: Exception) -> None:
+    with_range, without_range = mock_ec2(MEMBERS, allow("10.7.0.0/24", 2379, 2380)), mock_ec2(MEMBERS)
+    with_range.get_paginator.side_effect = without_range.get_paginator.side_effect = error
+    assert (list_blocked_peers(with_range), list_blocked_peers(without_range)) == ([], [MEMBERS])
