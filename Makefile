@@ -57,7 +57,7 @@ etcd-versions: .tools/etcd/stamp ## download or build every etcd version that th
 	@$(ETCD) versions
 
 .PHONY: validators judges
-validators: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $(OLDER_PATRONIS))) ## download Ignition, podman, Lambda's runtime and Patroni, which the tests validate against
+validators: $(addprefix .tools/,$(addsuffix /stamp,ignition podman prometheus runtime clients $(OLDER_PATRONIS))) ## download Ignition, podman, Prometheus, Lambda's runtime and Patroni, which the tests validate against
 judges: validators ## an alias of validators
 
 .PHONY: terraform
@@ -110,7 +110,7 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@$(ETCD) default
 	@touch $@
 
-.tools/ignition/stamp .tools/podman/stamp: scripts/tools/validators.py scripts/tools/debian.py | $(INSTALLER)
+.tools/ignition/stamp .tools/podman/stamp .tools/prometheus/stamp: scripts/tools/validators.py scripts/tools/debian.py | $(INSTALLER)
 	@echo "tools: $(@D) from Debian packages"
 	@$$(cat .tools/python) -m scripts.tools.validators $(notdir $(@D))
 	@touch $@

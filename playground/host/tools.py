@@ -100,6 +100,11 @@ def find_podman_program(program: str) -> Path:
     return _require_tool(TOOLS_DIR / "podman/root" / program, "make validators")
 
 
+def find_prometheus() -> Path:
+    """Return the path of the Prometheus server from the unpacked Debian package."""
+    return _require_tool(TOOLS_DIR / "prometheus/root/usr/bin/prometheus", "make validators")
+
+
 def find_client_program(program: str, patroni_version: str = DEFAULT_PATRONI_VERSION) -> Path:
     """Return the path of a program in the virtual environment that contains Patroni and other etcd clients.
 

@@ -22,6 +22,7 @@ import os
 import shutil
 import socket
 import subprocess
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -76,6 +77,9 @@ class Network:
         `create_listening_socket` binds its sockets to this address.
         """
         self.control_group = control_groups.find_current_group() / self.name
+        self._attached_addresses: dict[str, str] = {}
+        """The addresses of the machines that this object has attached, by namespace."""
+        self._namespace_lock = threading.Lock()
 
     def __enter__(self) -> Self:
         self.create()
@@ -128,8 +132,8 @@ class Network:
         The machine cannot reach the addresses in `unreachable`. Return the name of the namespace, and its bridge
         port for `set_bridge_port_up_or_down`.
         """
-        suffix = "-".join(address.split(".")[2:])
-        namespace, port = f"{self.name}-{suffix}", f"p{suffix}"
+        namespace = self.get_namespace_path(address).name
+        port = namespace.replace(f"{self.name}-", "p")
         mac = ":".join(f"{part:02x}" for part in (2, 0, *ipaddress.ip_address(address).packed))
         run_ip("netns", "add", namespace)
         run_ip(
@@ -141,7 +145,20 @@ class Network:
         run_ip("-n", namespace, "address", "add", f"{address}/16", "dev", "eth0")
         for blocked_address in unreachable:
             run_ip("-n", namespace, "route", "add", "unreachable", blocked_address)
+        with self._namespace_lock:
+            self._attached_addresses[namespace] = address
         return namespace, f"{self.name} {port}"
+
+    def get_namespace_path(self, address: str) -> Path:
+        """Return the path that the network namespace of the machine with this address has while it is attached."""
+        return Path("/run/netns", "-".join([self.name, *address.split(".")[2:]]))
+
+    def load_ruleset(self, address: str, ruleset: str) -> None:
+        """Load an nftables ruleset into the namespace of the machine with this address, if it is attached."""
+        with self._namespace_lock:
+            if address in self._attached_addresses.values():
+                namespace = self.get_namespace_path(address).name
+                run_ip("netns", "exec", namespace, "nft", "--file", "-", standard_input=ruleset)
 
     def create_listening_socket(self, port: int) -> socket.socket:
         """Return a listening socket that is only reachable from this network.
@@ -150,14 +167,16 @@ class Network:
         """
         return self.call_in_namespace(lambda: socket.create_server((self.internet_address, port)))
 
-    def call_in_namespace(self, function: Callable[[], T]) -> T:
+    def call_in_namespace(self, function: Callable[[], T], address: str = "") -> T:
         """Call a function inside this network's namespace, and return its result.
 
-        The sockets that the function opens belong to that namespace.
+        The sockets that the function opens belong to that namespace. With `address`, the function runs in the
+        namespace of that machine instead.
         """
+        path = self.get_namespace_path(address) if address else Path("/run/netns", self.name)
 
         def enter_and_call() -> T:
-            with Path("/run/netns", self.name).open("rb") as namespace:
+            with path.open("rb") as namespace:
                 if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
                     raise OSError(ctypes.get_errno(), "setns failed")
             return function()
@@ -167,6 +186,8 @@ class Network:
 
     def detach_machine(self, namespace: str) -> None:
         """Remove a machine's network namespace and its port on the bridge."""
+        with self._namespace_lock:
+            self._attached_addresses.pop(namespace, None)
         _remove_namespace(namespace)
 
 
@@ -221,9 +242,11 @@ def remove_network(name: str) -> None:
     record.unlink(missing_ok=True)
 
 
-def run_ip(*arguments: str) -> str:
+def run_ip(*arguments: str, standard_input: str = "") -> str:
     """Run the `ip` command and return its output, or raise NetworkError with its error message."""
-    result = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        ["ip", *arguments], input=standard_input, capture_output=True, text=True, check=False
+    )
     if result.returncode:
         raise NetworkError(f"ip {' '.join(arguments)}: {result.stderr.strip()}")
     return result.stdout

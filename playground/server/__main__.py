@@ -18,9 +18,10 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from hypercorn.asyncio import serve
 from hypercorn.config import Config
@@ -52,8 +53,18 @@ from playground.server.lambda_faults import LambdaFaultMiddleware
 from playground.server.large_responses import LargeResponseMiddleware
 from playground.server.limits import ServiceQuotaMiddleware
 from playground.server.resolver import Resolver
+from playground.server.security_groups import TrafficFilter
 
 MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
+
+
+class MachineSetup(NamedTuple):
+    """The parts of the local AWS that depend on the kind of its machines."""
+
+    create_machine: MachineFactory
+    extra_hosts: Sequence[str] = ()
+    """The additional IP addresses on which the local AWS must listen."""
+    traffic_filter: TrafficFilter | None = None
 
 
 def main(directory: Path, network: str, kind: str, source: Path, named_sources: Mapping[str, Path]) -> None:
@@ -61,7 +72,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     cleanup = ExitStack()
     # If the variable is unset, ministack deletes it after each transform, while concurrent transforms need it.
     os.environ.setdefault("AWS_DEFAULT_REGION", parts.get_region())
-    machine_factory, extra_hosts = cleanup.enter_context(
+    machine_factory, extra_hosts, traffic_filter = cleanup.enter_context(
         SETUP_BY_MACHINE_KIND[kind](directory, network, source, named_sources)
     )
     journal = Journal(directory / "journal.jsonl")
@@ -70,6 +81,8 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     speedups.install_speedups()
     hooks.install_engine(Engine(journal))
     hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
+    if traffic_filter:
+        traffic_filter.install()
     hooks.install_hosted_zones()
     hooks.reject_functions_in_unsupported_zones(control_dir)
     lambda_quotas.install_quotas(control_dir)
@@ -115,12 +128,8 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
 @contextmanager
 def _set_up_process_machines(
     directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
-) -> Iterator[tuple[MachineFactory, list[str]]]:
-    """Start the VPC's name server, and yield a factory for machines that run etcd as a local process.
-
-    The factory is yielded together with a list of additional IP addresses on which the local AWS must listen. This
-    list is empty for process machines.
-    """
+) -> Iterator[MachineSetup]:
+    """Start the VPC's name server, and yield a factory for machines that run etcd as a local process."""
     certificate, _ = resolve_tls_material()
 
     def create_machine(folder: Path, launch: LaunchSpec) -> ProcessMachine:
@@ -132,17 +141,16 @@ def _set_up_process_machines(
     _start_name_server_and_route_lambda_dns(
         directory, f"{network}.0.2", Resolver({}, directory / "control").start
     )
-    yield create_machine, []
+    yield MachineSetup(create_machine)
 
 
 @contextmanager
 def _set_up_container_machines(
     directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
-) -> Iterator[tuple[MachineFactory, list[str]]]:
+) -> Iterator[MachineSetup]:
     """Set up the network for container machines, and yield a factory that creates such machines.
 
-    The network includes a name server and a stand-in for github.com. The second yielded value lists additional IP
-    addresses on which the local AWS must listen.
+    The network includes a name server and a stand-in for github.com.
     """
     certificate, key = resolve_tls_material()
     with Network(network, directory) as machine_network:
@@ -155,6 +163,7 @@ def _set_up_container_machines(
             machine_network.bridge_address,
             lambda address: machine_network.call_in_namespace(lambda: resolver.start(address)),
         )
+        traffic_filter = TrafficFilter(machine_network, directory / "control")
 
         def create_machine(folder: Path, launch: LaunchSpec) -> ContainerMachine:
             base = named_sources.get(launch.image, source)
@@ -163,11 +172,13 @@ def _set_up_container_machines(
                 containers.install_ca_certificate(base, Path(certificate), root)
                 containers.write_resolv_conf_and_hosts(machine_network.bridge_address, root)
 
-            return ContainerMachine(
+            machine = ContainerMachine(
                 folder, launch, base=base, machine_network=machine_network, prepare=prepare_files
             )
+            traffic_filter.reconcile_rulesets()
+            return machine
 
-        yield create_machine, [machine_network.s3_address]
+        yield MachineSetup(create_machine, [machine_network.s3_address], traffic_filter)
 
 
 SETUP_BY_MACHINE_KIND = {"process": _set_up_process_machines, "container": _set_up_container_machines}
@@ -192,7 +203,7 @@ def _start_name_server_and_route_lambda_dns(
 
 
 async def _serve_forever(
-    application: LambdaFaultMiddleware, extra_hosts: list[str], on_sigterm: Callable[[], None]
+    application: LambdaFaultMiddleware, extra_hosts: Sequence[str], on_sigterm: Callable[[], None]
 ) -> None:
     """Serve the application over TLS, and call `on_sigterm` when SIGTERM arrives."""
     config = Config()

@@ -1,7 +1,8 @@
-"""Install the validators for UserData into .tools/<name>/root, for the tests.
+"""Install the programs that the tests validate against into .tools/<name>/root.
 
     python3 -m scripts.tools.validators ignition    Ignition and ignition-validate
     python3 -m scripts.tools.validators podman      podman, its Quadlet generator, and the programs that podman runs
+    python3 -m scripts.tools.validators prometheus  the Prometheus server
 
 The programs are unpacked from Debian packages, without installing those. This module uses only the standard
 library.
@@ -23,7 +24,7 @@ from scripts.tools.debian import UnavailableError, download_and_unpack_packages,
 
 @dataclass(frozen=True)
 class Validator:
-    """A program that validates UserData, and its Debian packages."""
+    """A program that the tests validate against, and its Debian packages."""
 
     packages: tuple[str, ...]
     releases: tuple[str | None, ...]
@@ -53,6 +54,12 @@ VALIDATORS = {
         "usr/libexec/podman/quadlet",
         min_version=(5, 0),  # This is the first version whose Quadlet supports Entrypoint=.
     ),
+    "prometheus": Validator(
+        ("prometheus",),
+        (None, "bookworm"),
+        "usr/bin/prometheus",
+        min_version=(2, 42),  # This is the version in Debian 12.
+    ),
 }
 
 
@@ -69,7 +76,7 @@ def install_validator(name: str) -> None:
         with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=TOOLS_DIR) as scratch:
             try:
                 download_and_unpack_packages(validator.packages, Path(scratch), release)
-                output = run_command([Path(scratch) / "root" / validator.program, "-version"])
+                output = run_command([Path(scratch) / "root" / validator.program, "--version"])
             except UnavailableError as error:
                 reasons.append(str(error))
                 continue

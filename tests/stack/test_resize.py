@@ -11,10 +11,8 @@ import pytest
 
 from etcd_resize.handlers.network import HANDLERS
 from playground.client.local import Playground
-from playground.host import tools
 from playground.load.world import World
 from playground.load.writer import WriterTiming
-from playground.machines import rootfs
 from playground.machines.containers import CLOUD_INIT_SEED_DIR
 from tests.support.containers import compute_boot_timeout
 from tests.support.dns_lookup import resolve_endpoint_addresses
@@ -36,23 +34,15 @@ NewWorld = Callable[[Playground, str], World]
 (RESIZE_COMMANDS,) = read_command_blocks("README.md")["Resize the cluster"]
 
 
-@pytest.mark.parametrize(
-    "version",
-    [*ETCD_VERSION_PARAMS[:-1], pytest.param(tools.SUPPORTED_ETCD_VERSIONS[-1], marks=pytest.mark.ci)],
-)
+@pytest.mark.parametrize("version", ETCD_VERSION_PARAMS[:-1])
 def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
-    version: str, request: pytest.FixtureRequest, new_world: NewWorld, tmp_path: Path
+    version: str, playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """The newest etcd runs on machines that boot, if this computer supports them. All others run as processes."""
+    """``test_security_groups.py`` takes the same steps with the newest etcd, on machines that boot."""
     require_etcd(version)
-    boots = version == tools.SUPPORTED_ETCD_VERSIONS[-1] and not rootfs.describe_missing_requirement()
-    playground: Playground = request.getfixturevalue("playground_containers" if boots else "playground")
     world = new_world(playground, "main")
     desk = DocShell(world, tmp_path)
-    (playground.control_dir / "images.json").unlink(missing_ok=True)
-    playground.delete_s3_endpoint()  # As in a new account, the stack must create the endpoint.
-    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(version))
-    assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
+    create_and_verify(world, version)
     first = world.fingerprint_machines()
     with world.write_in_background_and_verify(timing=WriterTiming()) as writer:  # Write at the full rate.
         grow_and_verify(world, desk, version, first)
@@ -60,6 +50,14 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
         acknowledged = len(writer.ledger.acked_numbers)
     assert acknowledged > 1000
     delete_and_verify(world, desk)
+
+
+def create_and_verify(world: World, version: str, **parameters: str) -> None:
+    playground = world.playground
+    (playground.control_dir / "images.json").unlink(missing_ok=True)
+    playground.delete_s3_endpoint()  # As in a new account, the stack must create the endpoint.
+    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(version), **parameters)
+    assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
 
 
 def grow_and_verify(

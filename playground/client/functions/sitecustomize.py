@@ -8,10 +8,12 @@ Further environment variables:
 
 - OUT_OF_REACH lists the networks that the function could not reach on AWS. Connections to them time out at once.
 - IN_VPC is set for a function that has subnets.
+- NETWORK_NAMESPACE is the path of the namespace in which security groups filter the function's traffic.
 - ETCD_ARCHIVE is the etcd version of new clusters, with the SHA-256 checksum of its archive.
 - SESSION_TOKEN is renamed to AWS_SESSION_TOKEN, which ministack does not allow to be set directly.
 """  # noqa: INP001 - Python finds this module on PYTHONPATH, so it is not in a package
 
+import ctypes
 import errno
 import ipaddress
 import os
@@ -129,6 +131,16 @@ def block_networks(networks: Sequence[ipaddress.IPv4Network]) -> None:
     socket.socket.connect = connect_unless_blocked  # type: ignore[assignment,method-assign]
     socket.socket.connect_ex = connect_ex_unless_blocked  # type: ignore[assignment,method-assign]
 
+
+def enter_network_namespace(path: Path) -> None:
+    """Move this thread, and all threads that it starts later, into a network namespace."""
+    with path.open("rb") as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+            sys.exit(f"Cannot enter the network namespace {path}: {os.strerror(ctypes.get_errno())}")
+
+
+if namespace_path := os.environ.get("NETWORK_NAMESPACE"):
+    enter_network_namespace(Path(namespace_path))
 
 if archive := os.environ.get("ETCD_ARCHIVE"):
     sys.meta_path.insert(0, ArchiveChecksumPatcher(archive))
