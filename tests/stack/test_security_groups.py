@@ -58,7 +58,9 @@ def test_cluster_is_created_resized_restored_and_monitored_behind_its_security_g
         with run_prometheus(vpc, tmp_path / "prometheus"):
             assert vpc.find_open_ports() == OPEN_PORTS
             assert "ready to serve client requests" in desk.run_commands(["etcd-resize logs main-2"])
-            delete_function_rule_and_follow_advice(world, desk)
+            delete_function_rule_and_follow_advice(
+                world, DocShell(world, tmp_path / "on-call").use_policy("on-call")
+            )
             wait_until(
                 lambda: query_instances(vpc, "etcd_server_has_leader == 1") == {"main-1", "main-2", "main-3"},
                 "Prometheus has scraped all members",
@@ -180,7 +182,7 @@ def test_removing_a_rule_from_the_template_blocks_exactly_its_source(
 
 @pytest.mark.long
 def test_advice_of_status_restores_every_deleted_rule(pair: FilteredVpc, tmp_path: Path) -> None:
-    world, desk = pair.world, DocShell(pair.world, tmp_path)
+    world, desk = pair.world, DocShell(pair.world, tmp_path).use_policy("on-call")
     machines = world.fingerprint_machines()
     revoke_rules(world, "MemberSecurityGroup", "ingress")
     for group in GROUP_BY_SOURCE.values():

@@ -18,7 +18,7 @@ def check_cluster_rules(situation: Situation) -> Iterator[Finding]:
     if rules := situation.missing_cluster_rules:
         remedy = (
             "allow this traffic again before you restart or replace any member. Members that seem to be down may be"
-            " working, and connections that are still open cannot be opened again"
+            " working, and connections that are still open cannot be opened again (docs/incidents/missing-rule.md)"
         )
         yield _build_finding(rules, situation, remedy, Severity.PROBLEM)
 
@@ -28,7 +28,7 @@ def check_client_rules(situation: Situation) -> Iterator[Finding]:
     if rules := [rule for rule in situation.missing_rules if rule not in situation.missing_cluster_rules]:
         remedy = (
             "allow this traffic again. If it is blocked on purpose, change the stack parameter that names this source"
-            " instead"
+            " instead (docs/incidents/missing-rule.md)"
         )
         yield _build_finding(rules, situation, remedy, Severity.WARNING)
 
