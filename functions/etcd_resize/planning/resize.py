@@ -631,14 +631,12 @@ def _plan_unprotect_removed_instances(
 ) -> tuple[Step, ...]:
     """Plan to disable EC2's stop and termination protection for the instances of removed members.
 
-    CloudFormation cannot terminate a protected instance. Without a quorum, the member list may be stale, so no
-    member counts as removed.
+    CloudFormation cannot terminate a protected instance. Without a quorum, the member list may be stale, so the
+    plan waits. If it ended instead, the instances would stay protected.
 
     The stored state may be missing a protection if a function ended before recording it. If protection is enabled,
     the instances of all removed members are therefore unprotected, whatever the stored state says.
     """
-    if not view.has_quorum:
-        return ()
     present = {
         managed
         for member in view.members
@@ -651,11 +649,12 @@ def _plan_unprotect_removed_instances(
         - progress.unprotected
         - {""}
     )
-    return tuple(
+    steps = tuple(
         UnprotectInstance(instance)
         for instance in sorted(removed_instances)
         if target.protect or instance in target.protected
     )
+    return (blocked,) if steps and (blocked := wait_if_no_quorum(view)) else steps
 
 
 def plan_final_snapshot(view: ClusterView, progress: Progress) -> Plan:

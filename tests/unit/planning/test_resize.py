@@ -620,7 +620,9 @@ def test_instances_of_removed_members_are_unprotected() -> None:
 def test_no_instance_is_unprotected_without_quorum() -> None:
     """Without a quorum, a member may return a stale member list."""
     goal = build_goal(1, 2, added=3, protected=frozenset({"i-1", "i-2", "i-3"}), protect=True)
-    assert plan_steps(goal, build_view(build_member(1), build_member(2, up=False))) == []
+    assert plan_steps(goal, build_view(build_member(1), build_member(2, up=False))) == [
+        "wait: the cluster has no quorum: 1 of 2 voting members answer, and 2 must; start m2 (2)"
+    ]
 
 
 def test_protection_setting_applies_to_all_remaining_members() -> None:
@@ -704,3 +706,12 @@ def test_learner_that_crashes_on_v2_keys_is_removed_and_refusal_names_setting() 
     assert len(refusal) + 63 <= MAX_REASON_LENGTH, (
         "the stack's events have all of it, also with the longest name"
     )
+
+
+def test_resize_does_not_end_with_a_protected_instance_if_an_election_follows_the_last_removal() -> None:
+    target = build_goal(1, 2, added=3, protect=True, protected=frozenset({"i-1", "i-2", "i-3"}))
+    electing = build_view(build_member(1), build_member(2, up=False))
+    (wait,) = plan_reconciliation(target, ObservedState(electing, {}), SNAPSHOT_TAKEN).steps
+    assert isinstance(wait, Wait)
+    (step,) = plan_reconciliation(target, ObservedState(build_healthy_view(2), {}), SNAPSHOT_TAKEN).steps
+    assert str(step) == "lift the protection of the instance i-3"
