@@ -27,6 +27,7 @@ from playground.load.connections import Connections
 from playground.load.world import World
 from scripts import prepack
 from scripts.interface import files
+from tests.stack.test_security_groups import follow_advice, revoke_rules
 from tests.support.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.cluster_keys import read_test_keys
 from tests.support.doc_shell import DocShell
@@ -312,6 +313,8 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
         etcd.put("kept", "a")
     shell = DocShell(world, tmp_path)
     exercise_command(shell, world, "etcd-resize", "orders", 2)
+    revoke_rules(world, "MemberSecurityGroup", "ingress", port=2378)
+    assert "has no rule" not in follow_advice(shell, shell.run_commands(["! etcd-resize status"]))
 
     assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
     start = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
