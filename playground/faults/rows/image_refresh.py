@@ -158,9 +158,11 @@ def _deploy_old_image_and_enable_refresh(world: FaultWorld) -> Iterator[None]:
 
 def _write_image_id_to_ssm(world: FaultWorld, image: str) -> None:
     """Write an AMI ID to the SSM parameter from which the stack reads its image."""
-    world.playground.client("ssm").put_parameter(
-        Name=f"/{world.stack}/image", Value=image, Type="String", DataType="aws:ec2:image", Overwrite=True
-    )
+    ssm, name = world.playground.client("ssm"), f"/{world.stack}/image"
+    ssm.put_parameter(Name=name, Value=image, Type="String", DataType="aws:ec2:image", Overwrite=True)
+    # The health function may read only the parameters that have this tag.
+    tags = [{"Key": "etcd-resize", "Value": "image"}]
+    ssm.add_tags_to_resource(ResourceType="Parameter", ResourceId=name, Tags=tags)
 
 
 def _invoke_health_check_for_refresh_status(world: FaultWorld) -> str:
