@@ -667,7 +667,7 @@ Resources:
       Role: !GetAtt InsideRole.Arn
       LoggingConfig: {LogGroup: !Ref InsideLog}
       VpcConfig:
-        SubnetIds: !Ref SubnetIds
+        SubnetIds: !Split [',', !GetAtt VpcGuard.DistinctSubnetIds]
         SecurityGroupIds: [!Ref ProviderSecurityGroup]
       Environment:
         Variables:
@@ -967,6 +967,7 @@ Resources:
       ServiceToken: !GetAtt NetworkProvider.Arn
       ServiceTimeout: 180
       VpcId: !Ref VpcId
+      SubnetIds: !Ref SubnetIds
       Provider: !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
 
   # --- The gateway endpoint for S3. A route table can have only one, so all stacks in a VPC share it ------------------

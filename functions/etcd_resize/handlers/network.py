@@ -1,6 +1,6 @@
 """Implement the Lambda function ``NetworkProvider``, which handles the custom resources for the network.
 
-    Custom::EtcdVpcGuard           refuses to move the stack to another VPC
+    Custom::EtcdVpcGuard           refuses to move the stack to another VPC, and lists each of its subnets once
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
     Custom::EtcdNames              writes the records of one member into the hosted zone
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
@@ -92,6 +92,9 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     """Handle an event of ``Custom::EtcdVpcGuard``, and raise Refused if it moves the stack to another VPC.
 
     The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
+
+    The attribute ``DistinctSubnetIds`` contains the subnets of the proxy function. ``SubnetIds`` repeats a subnet
+    if members share it, and AWS does not document whether Lambda accepts that.
     """
     properties, current = request["ResourceProperties"], request.get("PhysicalResourceId", "")
     if request["RequestType"] == "Delete":
@@ -101,7 +104,9 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
         current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
     if problem := vpc.find_vpc_change_problem(current, requested):
         raise Refused.from_problem(problem)
-    return ResourceResponse(current)
+    # The template of release 0.7 lacks this property.
+    subnets = dict.fromkeys(subnet.strip() for subnet in properties.get("SubnetIds", ()))
+    return ResourceResponse(current, {"DistinctSubnetIds": ",".join(subnets)})
 
 
 def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:

@@ -45,3 +45,9 @@ def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
 ) -> None:
     fake_account(monkeypatch, vpcs, ["NetworkProvider"])
     assert network.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"
+
+
+def test_a_subnet_that_members_share_is_passed_to_lambda_once() -> None:
+    request = build_request("Update", "vpc-old")
+    request["ResourceProperties"]["SubnetIds"] = ["subnet-b", "subnet-a", " subnet-b"]
+    assert network.handle_vpc_guard_resource(request).attributes == {"DistinctSubnetIds": "subnet-b,subnet-a"}
