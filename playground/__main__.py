@@ -120,8 +120,8 @@ def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentPa
         "--account",
         choices=PROFILES,
         default="established",
-        help="the quotas of the account: a new one has 5 vCPUs, and Lambda allows 512 MB and 10 concurrent executions"
-        " (default: %(default)s)",
+        help="the kind of account: a new one has 5 vCPUs, and Lambda allows 512 MB and 10 concurrent executions."
+        " A restricted one is also on the Free plan, and locked to one region (default: %(default)s)",
     )
     networks = ", or ".join(f"{network} for {kind}" for kind, network in DEFAULT_NETWORK_BY_KIND.items())
     up.add_argument(

@@ -47,11 +47,11 @@ from playground.server import (
     speedups,
     vpc,
 )
+from playground.server.account_limits_api import AccountLimitsMiddleware
 from playground.server.call_log import CallLogMiddleware
 from playground.server.engine import Engine
 from playground.server.lambda_faults import LambdaFaultMiddleware
 from playground.server.large_responses import LargeResponseMiddleware
-from playground.server.limits import ServiceQuotaMiddleware
 from playground.server.resolver import Resolver
 from playground.server.security_groups import TrafficFilter
 
@@ -114,7 +114,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     application = LambdaFaultMiddleware(
         CallLogMiddleware(
             ArchiveMiddleware(
-                ServiceQuotaMiddleware(LargeResponseMiddleware(app), control_dir),
+                AccountLimitsMiddleware(LargeResponseMiddleware(app), control_dir),
                 named_sources,
                 control_dir / "published",
             ),

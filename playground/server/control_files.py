@@ -24,6 +24,9 @@ The following files apply to the whole account:
                         until the line is deleted. With the word `fail`, those calls fail instead. With the word
                         `unannounced`, EC2 still lists the zone as available.
     vcpus               The vCPU quota of each region. The default is 1000.
+    plan                The account's plan, `FREE` or `PAID`. The Free plan launches only a few instance types.
+    allowed-regions     Each line names a region. A service control policy denies the requests to all other regions.
+    terminated-seconds  How long EC2 continues to list an instance that is terminated from now on. The default is 3600.
     lambda-memory       The maximum memory of a function in MB. The default is 10240.
     lambda-concurrency  How many invocations can run at the same time before Lambda throttles. The default is 1000.
     launch-fails        Each line names a nested stack, such as `Member2`, whose new instance terminates at launch.

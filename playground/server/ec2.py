@@ -72,7 +72,7 @@ SUPPORTED_INSTANCE_FILTERS = {
 PROTECTIONS = ("DisableApiStop", "DisableApiTermination")
 PROTECTION_LAG_SECONDS = 1.0
 """How long a protection stays in effect after it is disabled. On AWS, this once took 25 seconds."""
-TERMINATED_VISIBILITY_SECONDS = 3600.0
+TERMINATED_VISIBILITY_SECONDS = 3600
 """How long EC2 continues to list a terminated instance."""
 EMPTY_NETWORK_FIELD_PATTERN = re.compile(rb"<(privateIpAddress|ipAddress|subnetId|vpcId)></\1>")
 """The empty XML fields of a terminated instance, which the real EC2 omits."""
@@ -175,7 +175,7 @@ class Ec2:
             "DescribeImages": lambda parameters: self._add_root_volume_sizes(
                 _describe_images(parameters, original_actions["DescribeImages"])
             ),
-            "DescribeInstanceTypes": _describe_instance_type_vcpus,
+            "DescribeInstanceTypes": _describe_instance_types,
             "DescribeAvailabilityZones": lambda parameters: self._mark_impaired_zones(
                 original_actions["DescribeAvailabilityZones"](parameters)
             ),
@@ -480,9 +480,13 @@ class Ec2:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
 
         EC2 refuses if the zone has failed or does not offer the instance type, if the vCPU quota would be exceeded,
-        or if the root volume is smaller than the image.
+        if the account's plan excludes the instance type, or if the root volume is smaller than the image.
         """
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
+        if limits.read_plan(self._control_dir) == "FREE" and instance_type not in limits.FREE_PLAN_TYPES:
+            raise Ec2Error(
+                "InvalidParameterCombination", "The specified instance type is not eligible for Free Tier."
+            )
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
                 "Unsupported",
@@ -585,8 +589,11 @@ class Ec2:
             "VpcId",
         )
         instance |= {**dict.fromkeys(cleared_fields, ""), "SecurityGroups": [], "BlockDeviceMappings": []}
+        visible_seconds = limits.read_control_number(
+            self._control_dir, "terminated-seconds", TERMINATED_VISIBILITY_SECONDS
+        )
         # ministack drops the instance one minute after this time.
-        instance["_terminated_at"] = time.time() + TERMINATED_VISIBILITY_SECONDS - 60
+        instance["_terminated_at"] = time.time() + visible_seconds - 60
         for interface_id, interface in list(ec2._network_interfaces.items()):
             if (interface["Attachment"] or {}).get("InstanceId") == instance_id:
                 interface["Attachment"] = None
@@ -854,12 +861,18 @@ def _describe_images(parameters: Parameters, original_action: Callable[[Paramete
     return response
 
 
-def _describe_instance_type_vcpus(parameters: Parameters) -> Response:
-    """Handle DescribeInstanceTypes for a list of names, and report only the number of vCPUs."""
+def _describe_instance_types(parameters: Parameters) -> Response:
+    """Handle DescribeInstanceTypes for a list of names, or for the filter `free-tier-eligible`.
+
+    The response contains only the number of vCPUs and the eligibility for the Free Tier.
+    """
+    only_eligible = ec2._parse_filters(parameters).get("free-tier-eligible") == ["true"]
+    names = limits.FREE_PLAN_TYPES if only_eligible else _list(parameters, "InstanceType")
     types = "".join(
         f"<item><instanceType>{instance_type}</instanceType>"
+        f"<freeTierEligible>{str(instance_type in limits.FREE_PLAN_TYPES).lower()}</freeTierEligible>"
         f"<vCpuInfo><defaultVCpus>{limits.get_vcpu_count(instance_type)}</defaultVCpus></vCpuInfo></item>"
-        for instance_type in _list(parameters, "InstanceType")
+        for instance_type in names
     )
     response: Response = ec2._xml(
         200, "DescribeInstanceTypesResponse", f"<instanceTypeSet>{types}</instanceTypeSet>"

@@ -5,16 +5,15 @@
 
 from __future__ import annotations
 
-import json
 import threading
 from pathlib import Path
 
 from playground.server import parts
-from playground.server.call_log import JSON_CONTENT_TYPE, App, Message, Receive, Send
 
 DEFAULT_VCPU_QUOTA = 1000
 DEFAULT_IMAGE_SIZE_GIB = 8
-GET_SERVICE_QUOTA_TARGET = b"ServiceQuotasV20190624.GetServiceQuota"
+FREE_PLAN_TYPES = ("c7i-flex.large", "m7i-flex.large", "t3.micro", "t3.small", "t4g.micro", "t4g.small")
+"""The instance types that EC2 launches on the Free plan (https://github.com/RhinoSecurityLabs/cloudgoat/issues/375)."""
 VCPUS_BY_INSTANCE_SIZE = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
 """The number of vCPUs by instance size. Smaller sizes have one or two."""
 
@@ -36,6 +35,11 @@ def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
 def read_vcpu_quota(control_dir: Path) -> int:
     """Return how many vCPUs may run in one region."""
     return read_control_number(control_dir, "vcpus", DEFAULT_VCPU_QUOTA)
+
+
+def read_plan(control_dir: Path) -> str:
+    """Return the account's plan, which is FREE or PAID."""
+    return "".join(read_control_lines(control_dir, "plan")) or "PAID"
 
 
 def read_control_number(control_dir: Path, file_name: str, default: int) -> int:
@@ -67,27 +71,3 @@ def read_image_size(control_dir: Path, image: str) -> int:
             image, DEFAULT_IMAGE_SIZE_GIB
         )
     )
-
-
-class ServiceQuotaMiddleware:
-    """ASGI middleware that implements GetServiceQuota, which ministack lacks."""
-
-    def __init__(self, app: App, control_dir: Path) -> None:
-        self._app, self._control_dir = app, control_dir
-
-    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        """Respond to GetServiceQuota with the vCPU quota, and pass any other request on."""
-        if dict(scope.get("headers", ())).get(b"x-amz-target") != GET_SERVICE_QUOTA_TARGET:
-            await self._app(scope, receive, send)
-            return
-        while (await receive()).get("more_body"):
-            pass
-        await send(
-            {
-                "type": "http.response.start",
-                "status": 200,
-                "headers": [(b"content-type", JSON_CONTENT_TYPE.encode())],
-            }
-        )
-        body = json.dumps({"Quota": {"Value": float(read_vcpu_quota(self._control_dir))}})
-        await send({"type": "http.response.body", "body": body.encode()})
