@@ -20,6 +20,8 @@ LAMBDA_READ_TIMEOUT_SECONDS = 930.0
 """How long to wait for a Lambda function's response. This exceeds Lambda's maximum run time."""
 LAMBDA_CLIENT_CONFIG = Config(read_timeout=LAMBDA_READ_TIMEOUT_SECONDS, retries={"total_max_attempts": 1})
 """Retries are disabled, because boto3 must not invoke a function again while it is still running."""
+FREE_TIER_CLIENT_CONFIG = Config(connect_timeout=3, read_timeout=5, retries={"total_max_attempts": 2})
+"""The timeouts are short, because this API runs in us-east-1, whose outage must not delay a repair elsewhere."""
 RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
 """The configuration for all other services. It retries often, because CloudFormation throttles requests."""
 FAILED_ZONE_ATTEMPTS = 3
@@ -74,7 +76,8 @@ class Account:
                 "needs-retry", get_throttling_retry_delay
             )  # a throttled function has not run
             return enable_tcp_keepalive(client)
-        client = self._session.client(service, region_name=chosen_region, config=RETRYING_CLIENT_CONFIG)
+        config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
+        client = self._session.client(service, region_name=chosen_region, config=config)
         if service == "ec2":
             for operation in ("StartInstances", "StopInstances", "TerminateInstances"):
                 client.meta.events.register_first(

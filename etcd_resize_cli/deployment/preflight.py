@@ -1,4 +1,4 @@
-"""Check the vCPU quota, the availability zones, the image and the DNS names before any instance is launched.
+"""Check the account's plan and vCPU quota, the zones, the image and the DNS names before any instance is launched.
 
 A check is skipped if the user lacks permission for it, or if AWS does not respond.
 """
@@ -44,18 +44,18 @@ def run_preflight_checks(
     Raise one CommandError with all problems that would make the change fail or do harm. Print the other findings.
 
     ``before`` holds the current parameters, and is empty for a new stack. ``arguments`` is the user's command line,
-    from which the error derives a corrected one. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
+    from which the error derives a corrected one. Without ``enforce_quota``, the limits of the account's plan
+    and of its vCPU quota cause only warnings.
     """
     values = {**(before or get_parameter_defaults()), **requested}
     if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
         return
     if not values["ClusterSize"].isdecimal():  # CloudFormation refuses this, and names the allowed values
         return
-    shortage = partial(_check_vcpu_quota, arguments=arguments)
     obstacles = _run_checks(
         account, name, values, before, _check_instance_type_in_zones, _check_dns_conflicts
     )
-    shortages = _run_checks(account, name, values, before, shortage)
+    shortages = _check_account_limits(account, name, values, before, arguments)
     if obstacles := obstacles + (shortages if enforce_quota else []):
         raise CommandError("\n".join(obstacles))
     headroom = partial(_check_vcpu_headroom, arguments=arguments)
@@ -75,15 +75,9 @@ def collect_preflight_warnings(account: Account, name: str, values: ParameterVal
         if (stack := find_stack(account, name)) and stack.was_created:
             return []
     network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in values else ()
-    messages = _run_checks(
-        account,
-        name,
-        {**get_parameter_defaults(), **values},
-        {},
-        _check_vcpu_quota,
-        _check_image_fits_volume,
-        *network_checks,
-    )
+    values = {**get_parameter_defaults(), **values}
+    messages = _check_account_limits(account, name, values, {}, None)
+    messages += _run_checks(account, name, values, {}, _check_image_fits_volume, *network_checks)
     return [f"Warning: {message}" for message in messages]
 
 
@@ -101,6 +95,32 @@ def _run_checks(
 
 def _has_any_parameter_changed(values: ParameterValues, before: ParameterValues, *names: str) -> bool:
     return any(values[name] != before.get(name) for name in names)
+
+
+def _check_account_limits(
+    account: Account, name: str, values: ParameterValues, before: ParameterValues, arguments: Namespace | None
+) -> list[str]:
+    """Return the problems with the account's plan, or else those with its vCPU quota.
+
+    The plan comes first, because a higher quota does not help with an instance type that the plan excludes.
+    """
+    for check in (_check_account_plan, _check_vcpu_quota):
+        if messages := _run_checks(account, name, values, before, partial(check, arguments=arguments)):
+            return messages
+    return []
+
+
+def _check_account_plan(
+    account: Account, name: str, values: ParameterValues, before: ParameterValues, arguments: Namespace | None
+) -> Iterator[Problem]:
+    """Yield a problem if a change launches or selects an instance type that the account's plan excludes."""
+    try:
+        demand = quota.compute_instances_to_launch(before, values)
+    except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is.
+        return
+    uses_type = demand.launched_instance_count or _has_any_parameter_changed(values, before, "InstanceType")
+    if uses_type and (refusal := quota.check_free_plan(account, name, demand, values, arguments)):
+        yield Problem("refused", refusal)
 
 
 def _check_vcpu_quota(

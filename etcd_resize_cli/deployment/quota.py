@@ -1,4 +1,4 @@
-"""Check a change of the stack against the account's vCPU quota, and suggest what would fit instead.
+"""Check a change of the stack against the account's vCPU quota and plan, and suggest what would fit instead.
 
 CloudFormation launches all new instances of an update before it terminates an old one. A replacement therefore needs
 vCPUs for both, and replacing all members needs twice the vCPUs of the cluster.
@@ -9,14 +9,15 @@ from __future__ import annotations
 import re
 import shlex
 from argparse import Namespace
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize_cli import command_line
+from etcd_resize_cli.cloud import account_plan
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.networks import list_zones_offering_instance_type
 from etcd_resize_cli.deployment import preview
@@ -27,6 +28,8 @@ STANDARD_FAMILY_PATTERN = re.compile(r"([acdhimrtz]|im|is)\d")
 """The instance types that count towards this quota."""
 ONE_VCPU_TYPES = {"arm64": ("c6g.medium", "c7g.medium"), "x86_64": ("c7a.medium", "t2.small")}
 """Instance types with one vCPU and the 2 GiB of the default type, by architecture, in the order of preference."""
+FREE_PLAN_TYPES = {"arm64": ("t4g.small",), "x86_64": ("t3.small", "c7i-flex.large")}
+"""Instance types with at least 2 GiB that are suggested on the Free plan, provided that EC2 lists them as eligible."""
 PUBLIC_IMAGE_PATTERN = re.compile(r"/aws/service/.*\b(arm64|amd64|x86_64)\b")
 """A public SSM parameter that has the architecture of its image in its name."""
 REPLACING_PARAMETER_PATTERN = re.compile(r"\s*(SubnetIds|Members|Replace\d|AutomaticReplacement)\s*=")
@@ -73,6 +76,15 @@ class Usage:
     def free_vcpus(self) -> int:
         """Return the number of vCPUs of the quota that no instance uses."""
         return max(self.quota - self.by_cluster - self.by_others, 0)
+
+
+@dataclass(frozen=True)
+class SmallerType:
+    """An instance type with one vCPU that suits a new stack."""
+
+    name: str
+    is_allowed: bool | None
+    """Whether the account's plan can launch the type, or None if that is unknown."""
 
 
 def compute_instances_to_launch(before: Parameters, after: Parameters) -> Demand:
@@ -139,8 +151,23 @@ def compute_recommended_vcpu_quota(demand: Demand, usage: Usage) -> int:
     return usage.by_others + cluster + all_new
 
 
-def find_single_vcpu_instance_type(account: Account, parameters: Parameters) -> str | None:
-    """Return a single-vCPU instance type that can run the stack's AMI and is offered in all of the stack's subnets.
+def find_single_vcpu_instance_type(account: Account, parameters: Parameters) -> SmallerType | None:
+    """Return a single-vCPU instance type that suits the stack, or None if none is known."""
+    if not (name := _find_suitable_instance_type(account, parameters, ONE_VCPU_TYPES)):
+        return None
+    with suppress(BotoCoreError, ClientError):
+        plan = account_plan.read_account_plan(account)
+        if plan == "paid" or name in account_plan.list_free_plan_types(account):
+            return SmallerType(name, is_allowed=True)
+        if plan == "free":
+            return SmallerType(name, is_allowed=False)
+    return SmallerType(name, is_allowed=None)
+
+
+def _find_suitable_instance_type(
+    account: Account, parameters: Parameters, candidates: Mapping[str, Sequence[str]]
+) -> str | None:
+    """Return the first candidate for the AMI's architecture that is offered in all of the stack's subnets.
 
     Return None if there is no such type, or if the AWS calls fail.
     """
@@ -149,7 +176,7 @@ def find_single_vcpu_instance_type(account: Account, parameters: Parameters) -> 
         subnet_ids = [subnet.strip() for subnet in parameters["SubnetIds"].split(",") if subnet.strip()]
         subnets = ec2.describe_subnets(SubnetIds=subnet_ids)["Subnets"] if subnet_ids else []
         zones = {subnet["AvailabilityZone"] for subnet in subnets}
-        for candidate in ONE_VCPU_TYPES.get(_read_image_architecture(account, parameters["ImageId"]), ()):
+        for candidate in candidates.get(_read_image_architecture(account, parameters["ImageId"]), ()):
             if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= {*offered}:
                 return candidate
     return None
@@ -164,8 +191,41 @@ def _read_image_architecture(account: Account, image_parameter: str) -> str:
     return str(images[0].get("Architecture", "")) if images else ""
 
 
+def check_free_plan(
+    account: Account, stack_name: str, demand: Demand, parameters: Parameters, arguments: Namespace | None
+) -> str:
+    """Return an error message with advice if the Free plan excludes the instance type, or else an empty string.
+
+    An unknown plan refuses nothing. The layout that is suggested for a new stack also fits into the vCPU quota.
+    """
+    if not account_plan.requires_paid_plan(account, demand.instance_type):
+        return ""
+    if account_plan.read_account_plan(account) != "free":
+        return ""
+    eligible, layout = account_plan.list_free_plan_types(account), ""
+    candidates = {
+        architecture: [name for name in names if name in eligible]
+        for architecture, names in FREE_PLAN_TYPES.items()
+    }
+    if not demand.previous_size and (name := _find_suitable_instance_type(account, parameters, candidates)):
+        room = demand.size
+        with suppress(BotoCoreError, ClientError):
+            if usage := read_vcpu_quota_usage(account, stack_name, replace(demand, instance_type=name)):
+                room = usage.free_vcpus // usage.per_instance
+        layout = _suggest_layout(demand, room, arguments, name)
+    advice = layout or "Choose an InstanceType from this list that has the architecture of the image."
+    return (
+        f"This account is on AWS's Free plan, which cannot launch {demand.instance_type}. It allows only these"
+        f" instance types: {', '.join(eligible) or 'none in this region'}.\n{advice}\n"
+        "Or upgrade to the paid plan, and try again. You cannot undo this, and AWS then bills what your credits do"
+        " not cover:\n"
+        f"  aws freetier upgrade-account-plan --region {account.region} --account-plan-type PAID"
+        f"{_format_profile_option(arguments)}"
+    )
+
+
 def describe_vcpu_shortage(
-    demand: Demand, usage: Usage, one_vcpu_type: str | None, arguments: Namespace | None
+    demand: Demand, usage: Usage, one_vcpu_type: SmallerType | None, arguments: Namespace | None
 ) -> str:
     """Return a message that explains why a change exceeds the vCPU quota, and what the user can do instead.
 
@@ -181,8 +241,8 @@ def describe_vcpu_shortage(
         alternative = _suggest_replacing_fewer_members(demand, usage, arguments)
     else:
         change = f"ClusterSize={demand.size}"
-        room = usage.free_vcpus // usage.per_instance
-        alternative = f"There is room for ClusterSize={demand.previous_size + room}." if room else ""
+        size = _round_down_to_odd(demand.previous_size + usage.free_vcpus // usage.per_instance)
+        alternative = f"There is room for ClusterSize={size}." if size > demand.previous_size else ""
     needed = f"{demand.launched_instance_count * usage.per_instance} {'more ' if demand.previous_size else ''}vCPUs"
     reason = " The old instances run until the new ones have joined." if demand.replaced else ""
     shortage = (
@@ -208,27 +268,60 @@ def describe_low_vcpu_headroom(demand: Demand, usage: Usage, arguments: Namespac
 
 
 def _suggest_smaller_cluster(
-    demand: Demand, usage: Usage, one_vcpu_type: str | None, arguments: Namespace | None
+    demand: Demand, usage: Usage, one_vcpu_type: SmallerType | None, arguments: Namespace | None
 ) -> str:
     """Return a message that suggests parameters with which a new cluster fits into the vCPU quota.
 
     It suggests a smaller instance type first, and fewer members only if necessary. Return an empty string if
-    nothing fits.
+    nothing fits. If the account's plan is unknown, the message has a suggestion for each plan.
     """
-    overrides, description = {}, []
-    room = usage.free_vcpus // usage.per_instance
-    if one_vcpu_type and usage.per_instance > 1:
-        room = usage.free_vcpus
-        overrides["InstanceType"] = one_vcpu_type
-        description.append(f"{one_vcpu_type}, which has one vCPU and 2 GiB of memory")
+    fewer_members = _suggest_layout(demand, usage.free_vcpus // usage.per_instance, arguments)
+    if not one_vcpu_type or usage.per_instance == 1 or not usage.free_vcpus:
+        return fewer_members
+    name = one_vcpu_type.name
+    smaller_instances = _suggest_layout(
+        demand, usage.free_vcpus, arguments, name, ", which has one vCPU and 2 GiB of memory"
+    )
+    if one_vcpu_type.is_allowed:
+        return smaller_instances
+    if one_vcpu_type.is_allowed is None:
+        lines = [
+            smaller_instances,
+            f"This account's plan is unknown. If it is AWS's Free plan, EC2 will refuse {name}.",
+            fewer_members and f"In that case, keep the instance type. {fewer_members}",
+        ]
+    else:
+        lines = [
+            f"This account is on AWS's Free plan, which cannot launch a type with one vCPU, such as {name}.",
+            fewer_members,
+        ]
+    return "\n".join(filter(None, lines))
+
+
+def _round_down_to_odd(size: int) -> int:
+    """Round a cluster size down, because an even size tolerates no more failures than the odd one below it."""
+    return size if size % 2 else size - 1
+
+
+def _suggest_layout(
+    demand: Demand, room: int, arguments: Namespace | None, instance_type: str = "", type_details: str = ""
+) -> str:
+    """Return a message that suggests a new cluster of at most ``room`` members, or an empty string if that is 0.
+
+    ``instance_type`` replaces the requested type, and ``type_details`` follows its name in the message.
+    """
     if not room:
         return ""
+    overrides, description, verdict = {}, [], ""
+    if instance_type:
+        overrides["InstanceType"] = instance_type
+        description.append(instance_type + type_details)
     if room < demand.size:
-        # An even size tolerates no more failures than the odd one below.
-        size = room if room % 2 else room - 1
+        size = _round_down_to_odd(room)
         overrides["ClusterSize"] = str(size)
         description.append(f"{size} members" if size > 1 else "one member, which tolerates no failure")
-    introduction = f"The cluster fits with {', and with '.join(description)}"
+        verdict = f"The vCPU quota has no room for {demand.size} members. "
+    introduction = f"{verdict}The cluster fits with {', and with '.join(description)}"
     if arguments:
         return f"{introduction}:\n  {command_line.format_command_with_parameters(arguments, overrides)}"
     words = " ".join(f"{name}={value}" for name, value in overrides.items())
@@ -254,9 +347,13 @@ def _suggest_replacing_fewer_members(demand: Demand, usage: Usage, arguments: Na
 
 def _format_quota_increase_command(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
     """Return the AWS CLI command that requests an increase of the vCPU quota to the recommended value."""
-    profile = getattr(arguments, "profile", "")
     return (
         f"aws service-quotas request-service-quota-increase --region {usage.region} --service-code ec2"
         f" --quota-code {QUOTA_CODE} --desired-value {compute_recommended_vcpu_quota(demand, usage)}"
-        + (f" --profile {shlex.quote(profile)}" if profile else "")
+        + _format_profile_option(arguments)
     )
+
+
+def _format_profile_option(arguments: Namespace | None) -> str:
+    profile = getattr(arguments, "profile", "")
+    return f" --profile {shlex.quote(profile)}" if profile else ""

@@ -6,15 +6,15 @@ An account has one service role for all clusters and regions. ``etcd-resize role
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from botocore.exceptions import ClientError, WaiterError
+from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.aws import build_update_parameters, format_tags, paginate, parse_tags
+from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -259,26 +259,60 @@ def create_or_update_role(
     return new_role
 
 
-def delete_role(account: Account) -> None:
+def delete_role(
+    account: Account,
+    echo: Callable[[str], None] = print,
+    *,
+    ignore_unreadable_regions: bool = False,
+    global_options: str = "",
+) -> None:
     """Delete the service role and its stack.
 
     Raise CommandError while another stack uses the role, because that stack could no longer be changed or deleted.
+    A region whose stacks cannot be listed may contain such a stack, so it also prevents the deletion, unless the user
+    chooses to ignore it. ``global_options`` is added to the command that the error suggests.
     """
     role = find_service_role(account)
     if role is None:
         raise CommandError(f"there is no role {ROLE_NAME} in this account")
-    if stack_names := ", ".join(_find_stacks_using_role(account, role.arn)):
-        raise CommandError(f"these stacks use the role {ROLE_NAME}, so delete them first: {stack_names}")
+    stacks, errors_by_region = _find_stacks_using_role(account, role.arn)
+    if stacks:
+        raise CommandError(
+            f"these stacks use the role {ROLE_NAME}, so delete them first: {', '.join(stacks)}"
+        )
+    if errors_by_region:
+        region, error = min(errors_by_region.items())
+        warning = (
+            f"the stacks of these regions cannot be listed: {', '.join(sorted(errors_by_region))}.\n"
+            f"The error in {region} was: {error}\n"
+            f"If a stack there uses the role {ROLE_NAME}, it can be neither changed nor deleted without the role."
+        )
+        if not ignore_unreadable_regions:
+            raise CommandError(
+                f"nothing was deleted, because {warning} If you have no cluster in these regions, run:\n"
+                f"  {ROLE_COMMAND} --delete --ignore-unreadable-regions {global_options}".rstrip()
+            )
+        echo(f"Warning: {warning} {ROLE_COMMAND} creates it again.")
     _delete_role_stack(account.with_region(role.region), role.stack_id)
 
 
-def _find_stacks_using_role(account: Account, role: str) -> Iterator[str]:
-    """Yield the name and region of each top-level stack that uses the role, in all regions."""
-    for region in account.client("ec2").describe_regions()["Regions"]:
-        client = account.client("cloudformation", region["RegionName"])
-        for stack in paginate(client, "describe_stacks", "Stacks"):
-            if stack.get("RoleARN") == role and not stack.get("ParentId"):
-                yield f"{stack['StackName']} in {region['RegionName']}"
+def _find_stacks_using_role(account: Account, role: str) -> tuple[list[str], dict[str, str]]:
+    """Search all regions for top-level stacks that use the role.
+
+    Return the name and region of each stack, and the error of each region whose stacks cannot be listed.
+    """
+    stacks, errors_by_region = list[str](), dict[str, str]()
+    for description in account.client("ec2").describe_regions()["Regions"]:
+        region = description["RegionName"]
+        try:
+            stacks.extend(
+                f"{stack['StackName']} in {region}"
+                for stack in paginate(account.client("cloudformation", region), "describe_stacks", "Stacks")
+                if stack.get("RoleARN") == role and not stack.get("ParentId")
+            )
+        except (BotoCoreError, ClientError) as error:
+            errors_by_region[region] = format_aws_error(error)
+    return stacks, errors_by_region
 
 
 def _deploy_role_stack(

@@ -109,8 +109,14 @@ AWS_ERROR_ADVICE = (
         "`ImageId` and `InstanceType` need the same processor architecture.",
     ),
     Advice(
-        ("not eligible for Free Tier",),
-        "Choose an `InstanceType` that is, or leave the free plan of your AWS account.",
+        ("instance type is not eligible for Free Tier",),
+        "AWS's Free plan launches only a few instance types, such as `t4g.small`, or `t3.small` with an amd64 image."
+        " If the first deploy failed, run `etcd-resize deploy`, which prints a command that suits your account."
+        " Otherwise, set one of these as `InstanceType`, or upgrade the account to the paid plan.",
+    ),
+    Advice(
+        ("image is not eligible for Free Tier",),
+        "AWS's Free plan cannot launch this image. Choose another `ImageId`, or upgrade the account to the paid plan.",
     ),
     Advice(
         ("subnets contain availability zone Lambda doesn't support",),
@@ -185,7 +191,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("explicit deny in a service control policy",),
-        "Your organization forbids this call. If it demands tags, add `--tag NAME=VALUE` to `etcd-resize role`"
+        "Your organization forbids this call. If the account is locked to one region, add `--region` with that"
+        " region. If the organization demands tags, add `--tag NAME=VALUE` to `etcd-resize role`"
         " and `etcd-resize deploy`. Otherwise, show the message to its administrator.",
     ),
     Advice(
@@ -206,8 +213,8 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("VcpuLimitExceeded", "more vCPU capacity than your current vCPU limit"),
         "A `t4g.small` has two vCPUs, a new account can have five, and a replacement needs them for the old and"
-        " the new instance. If the first deploy failed, run `etcd-resize deploy InstanceType=c6g.medium`, which"
-        " has one vCPU, or `c7a.medium` with an amd64 image. If a replacement failed, replace one member at a"
+        " the new instance. If the first deploy failed, run `etcd-resize deploy`, which prints a command that suits"
+        " your account, or deploy with `ClusterSize=1`. If a replacement failed, replace one member at a"
         " time. Or request twice the cluster's vCPUs: in the Service Quotas console, choose Amazon EC2 and **Running"
         " On-Demand Standard instances**.",
     ),

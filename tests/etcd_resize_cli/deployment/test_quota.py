@@ -1,4 +1,4 @@
-"""Test that the commands refuse a change that exceeds the vCPU quota, and name a command that fits."""
+"""Test that the commands refuse a change that exceeds the vCPU quota or the plan, and name a command that fits."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain"
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
 EXISTING = {**release_template.get_parameter_defaults(), **NETWORK, "ClusterSize": "3"}
 AMD64 = "/aws/service/debian/release/13/latest/amd64"
+FREE_TYPES = ("t3.small", "t4g.micro", "t4g.small")
 
 
 class ChangeSetRequested(Exception):
@@ -38,8 +39,8 @@ class FakeAccount:
 
     account_id, region = "111111111111", "eu-west-1"
 
-    def __init__(self, quota: float | None = 5) -> None:
-        self.quota = quota
+    def __init__(self, quota: float | None = 5, plan: str = "PAID") -> None:
+        self.quota, self.plan = quota, plan
         self.instances: list[dict[str, Any]] = []
         self.not_offered: set[tuple[str, str]] = set()
         self.denied: set[str] = set()
@@ -60,8 +61,15 @@ class FakeAccount:
     def get_service_quota(self, **_: str) -> dict[str, Any]:
         return {"Quota": {} if self.quota is None else {"Value": float(self.quota)}}
 
-    def get_paginator(self, _: str) -> Any:
+    def get_account_plan_state(self) -> dict[str, str]:
+        if self.plan.endswith("Exception"):
+            raise ClientError({"Error": {"Code": self.plan}}, "GetAccountPlanState")
+        return {"accountPlanType": self.plan}
+
+    def get_paginator(self, operation: str) -> Any:
         def paginate(**request: Any) -> list[dict[str, Any]]:
+            if operation == "describe_instance_types":
+                return [self.describe_instance_types(InstanceTypes=FREE_TYPES)]
             states = request["Filters"][0]["Values"]
             return [
                 {"Reservations": [{"Instances": [one for one in self.instances if one["State"] in states]}]}
@@ -72,7 +80,11 @@ class FakeAccount:
     def describe_instance_types(self, **request: Any) -> dict[str, Any]:
         return {
             "InstanceTypes": [
-                {"InstanceType": name, "VCpuInfo": {"DefaultVCpus": 1 if name.endswith(".medium") else 2}}
+                {
+                    "InstanceType": name,
+                    "VCpuInfo": {"DefaultVCpus": 1 if name.endswith(".medium") else 2},
+                    "FreeTierEligible": name in FREE_TYPES,
+                }
                 for name in request["InstanceTypes"]
             ]
         }
@@ -347,6 +359,57 @@ def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
     (warning,) = preflight.collect_preflight_warnings(cast("Account", FakeAccount()), "etcd", {})
     assert "Add InstanceType=c6g.medium" in warning
     assert warning.endswith("--desired-value 12")
+
+
+@pytest.mark.parametrize(
+    ("quota", "words", "ending"),
+    [
+        (5, "", "Domain=off ClusterSize=1"),
+        (5, "InstanceType=c6g.medium", "InstanceType=t4g.small ClusterSize=1"),
+        (5, "InstanceType=m7g.large", "InstanceType=t4g.small ClusterSize=1"),
+        (6, "InstanceType=c6g.medium", "InstanceType=t4g.small"),
+        (None, f"ImageId={AMD64} InstanceType=c7a.medium", "InstanceType=t3.small"),
+    ],
+)
+def test_the_first_suggestion_passes_on_the_free_plan(
+    quota: int | None, words: str, ending: str, uploads: list[object]
+) -> None:
+    account = FakeAccount(quota, "FREE")
+    message = refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}")
+    assert not uploads
+    assert "This account is on AWS's Free plan" in message
+    assert ("no room for 3 members" in message) == (quota == 5)
+    suggestion, _ = suggested_commands(message)
+    assert suggestion.endswith(ending)
+    with pytest.raises(ChangeSetRequested):
+        run(account, suggestion)
+
+
+@pytest.mark.usefixtures("uploads")
+@pytest.mark.parametrize("response", ["AccessDeniedException", "ResourceNotFoundException", "FUTURE_PLAN"])
+def test_an_unknown_plan_refuses_no_type_and_gets_a_suggestion_for_each_plan(response: str) -> None:
+    message = refusal(FakeAccount(5, response), f"etcd-resize deploy {NETWORK_WORDS}")
+    assert "plan is unknown" in message
+    if_paid, if_free, _ = suggested_commands(message)
+    for plan, suggestion in ((response, if_paid), ("PAID", if_paid), ("FREE", if_free)):
+        with pytest.raises(ChangeSetRequested):
+            run(FakeAccount(5, plan), suggestion)
+
+
+def test_a_type_that_the_plan_excludes_is_refused_before_a_replacement_needs_it() -> None:
+    account, excluded = FakeAccount(100, "FREE"), {"InstanceType": "m7g.large"}
+    with pytest.raises(CommandError, match=r"cannot launch m7g\.large"):
+        check(account, excluded, EXISTING)
+    assert check(account, {"ClusterSize": "1"}, EXISTING | excluded) == []
+
+
+@pytest.mark.usefixtures("stack")
+@pytest.mark.parametrize(("quota", "is_offered"), [(8, False), (12, True)])
+def test_a_growth_is_offered_only_to_an_odd_size(quota: int, *, is_offered: bool) -> None:
+    account = FakeAccount(quota)
+    account.launch(3)
+    offers = [line for line in refusal(account, "etcd-resize resize 7").splitlines() if "is room" in line]
+    assert offers == (["There is room for ClusterSize=5."] if is_offered else [])
 
 
 def test_a_rebuilt_command_line_keeps_every_option() -> None:

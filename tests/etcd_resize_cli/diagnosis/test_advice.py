@@ -65,7 +65,7 @@ def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: 
             "You have requested more vCPU capacity than your current vCPU limit of 1 allows (Service: Ec2)",
             "Service Quotas",
         ),
-        ("VcpuLimitExceeded", "etcd-resize deploy InstanceType=c6g.medium"),
+        ("VcpuLimitExceeded", "run etcd-resize deploy, which prints a command"),
         ("resource sg-1 has a dependent object (Service: Ec2, Status Code: 400)", "Wait half an hour"),
         (
             "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested",
