@@ -1,4 +1,4 @@
-"""Create, resize and delete a cluster in a real AWS account, and write a report on how AWS behaved.
+"""Create, resize, restore and delete a cluster in a real AWS account, and write a report on how AWS behaved.
 
 Run ``make aws-trial``. To use the playground instead, run ``make aws-trial PLAYGROUND=1``.
 """
@@ -11,11 +11,14 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
+from etcd_resize_cli.errors import CommandError
 from playground.client import commands
-from playground.client.account import REAL_ACCOUNT_VARIABLES
+from playground.client.account import REAL_ACCOUNT_VARIABLES, PlaygroundError
 from playground.client.local import Playground
+from playground.client.profiles import PROFILES, apply_quota_profile
 from playground.host import tools
 from scripts.aws_trial.assumptions import (
     ASSUMPTIONS,
@@ -25,7 +28,8 @@ from scripts.aws_trial.assumptions import (
     render_report,
     select_playground_assumptions,
 )
-from scripts.aws_trial.trial import CLIENT_STACK_NAME, PROBES_NAME, Trial
+from scripts.aws_trial.resources import CLIENT_STACK_NAME, INSTANCE_STACK_NAME, PROBES_NAME
+from scripts.aws_trial.trial import Trial
 
 VPC_CIDR = "10.0.0.0/20"
 MAX_DURATION_HOURS = 2.0
@@ -37,18 +41,21 @@ See https://aws.amazon.com/ec2/pricing/on-demand/.
 ANNOUNCEMENT_TEMPLATE = """\
 The trial creates these resources in the account {account}, in {region}:
 
-- the service role etcd-resize, if the account has none
-- the stack {name}: an etcd cluster of one, then three, then one member, in the default VPC if there is one
+- the service role etcd-resize, if the account has none. An existing one is updated to this release, and stays
+- the stack {name}: an etcd cluster of one, then {peak_size}, then one member, in the default VPC if there is one
 - an endpoint for S3 in that VPC, if it has none: this briefly interrupts open connections to S3 from that VPC
 - the stack {client}: a function that writes to the cluster
 - the stack {probes}: a function with a role, and briefly an SSM parameter and three secrets
-- a bucket for sam's uploads, and for a minute one in another region
+- the stack {instance}: an instance that is terminated at once
+- a bucket for sam's uploads, and one in another region
+- the bucket to which etcd-resize uploads releases. An existing one stays, and keeps the uploaded files
 
-It also deletes a few resources of its own stack, and recreates them with etcd-resize repair.
+It runs the commands role, deploy, resize, logs, snapshot, restore, repair and delete on its own stack, and sam deploy.
+It skips the probes that the account forbids, and lists them in the report.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
-It costs about ${dollars:.2f}, for up to three {instance_type}.
-At the end, or after Ctrl-C, all of it is deleted, except a KMS key, which AWS deletes after seven days.
+It costs about ${dollars:.2f}, for up to {peak_size} {instance_type}.
+At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS key seven days later.
 """
 
 
@@ -65,6 +72,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--playground", action="store_true", help="use the playground, and do not ask for confirmation"
     )
     parser.add_argument("--network", default="", help="first two octets of the playground's IP addresses")
+    parser.add_argument(
+        "--account", choices=PROFILES, default="established", help="the kind of the playground's account"
+    )
     options = parser.parse_args(arguments)
 
     def run(console: Console) -> int:
@@ -73,10 +83,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 console, options.result, VPC_CIDR, ASSUMPTIONS, is_real_aws=True
             )
         playground_options = {"network": options.network, "port": options.port, "etcd": options.etcd}
-        with Playground(options.directory, **playground_options) as playground:
+        with (
+            Playground(options.directory, **playground_options) as playground,
+            apply_quota_profile(playground.control_dir, options.account),
+        ):
             for name in REAL_ACCOUNT_VARIABLES:
                 os.environ.pop(name, None)
-            os.environ.update(playground.environment)
+            os.environ.update(playground.environment, XDG_CONFIG_HOME=str(playground.directory / "config"))
+            (playground.control_dir / "terminated-seconds").write_text("60", encoding="utf-8")
             (playground.control_dir / "alarms").write_text("0", encoding="utf-8")
             has_dns = bool(playground.in_vpc_prefix)
             if not has_dns:
@@ -86,7 +100,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 console, options.result, f"{playground.network}.128.0/20", assumptions, is_real_aws=False
             )
 
-    return commands.run_with_error_handling(run)
+    try:
+        return commands.run_with_error_handling(run)
+    except (BotoCoreError, ClientError, CommandError) as error:
+        print(error, file=sys.stderr)
+        if "service control policy" in str(error):
+            print("If the account is locked to one region, set AWS_REGION to that region.", file=sys.stderr)
+        return 1
 
 
 def _run_trial_and_write_report(
@@ -97,37 +117,50 @@ def _run_trial_and_write_report(
     With ``is_real_aws``, ask for confirmation first.
     """
     trial = Trial(
-        folder, vpc_cidr, lambda line: console.print(line, markup=False, highlight=False), is_aws=is_real_aws
+        folder,
+        vpc_cidr,
+        lambda line: console.print(line, markup=False, highlight=False, emoji=False, soft_wrap=True),
+        is_aws=is_real_aws,
     )
+    # The trial also runs code of the Lambda functions, whose clients do not read AWS_REGION.
+    os.environ["AWS_DEFAULT_REGION"] = trial.account.region
     placeholders = {
         "name": CLUSTER_STACK_NAME,
         "client": CLIENT_STACK_NAME,
-        "account": trial.account,
-        "region": trial.region,
+        "account": trial.account.account_id,
+        "region": trial.account.region,
         "hours": MAX_DURATION_HOURS,
+        "probes": PROBES_NAME,
+        "instance": INSTANCE_STACK_NAME,
+        "instance_type": trial.layout.instance_type,
+        "peak_size": trial.layout.peak_size,
     }
-    placeholders |= {"probes": PROBES_NAME, "instance_type": trial.instance_type}
     console.print(
         ANNOUNCEMENT_TEMPLATE.format(**placeholders, dollars=MAX_DURATION_HOURS * DOLLARS_PER_HOUR),
         soft_wrap=True,
     )
     if is_real_aws and input("Type yes to go on: ") != "yes":
         return 1
+    folder.mkdir(parents=True, exist_ok=True)
     try:
         trial.run()
     finally:
-        folder.mkdir(parents=True, exist_ok=True)
         report = render_report(
             trial.facts,
-            f"{'AWS' if is_real_aws else 'The playground'}, {trial.region}, {time.strftime('%Y-%m-%d')}",
+            f"{'AWS' if is_real_aws else 'The playground'}, {trial.account.region}, {time.strftime('%Y-%m-%d')}",
             assumptions,
         )
-        report = report.replace(trial.account, "<account>")
+        report = report.replace(trial.account.account_id, "<account>")
         (folder / "page.md").write_text(report, encoding="utf-8")
         console.print(report, markup=False, highlight=False, soft_wrap=True)
         console.print(f"Written: {folder / 'page.md'}", markup=False, highlight=False)
         if is_real_aws:
             console.print("Please paste it into a new issue of this project.")
+        if leftovers := trial.facts.leftover_resources:
+            raise PlaygroundError(
+                f"These resources of the trial may still exist: {', '.join(leftovers)}."
+                " If a stack is among them, see docs/incidents/failed-deletion.md."
+            )
     return 1 if list_unconfirmed_assumptions(trial.facts, assumptions) else 0
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from itertools import combinations
 from typing import TypeAlias
 
@@ -36,6 +37,20 @@ MAX_CELL_LENGTH = 400
 long."""
 PRINCIPAL_NAME_PATTERN = re.compile(r"(:(?:assumed-role|federated-user|user)/)(?!etcd-)[^\s:]+")
 """The name of the user who ran the trial, as it appears in ARNs in AWS's messages."""
+USER_COMMANDS = ("role", "deploy", "resize", "logs", "snapshot", "restore", "delete")
+"""The subcommands of ``etcd-resize`` that a complete trial must have run."""
+
+
+class Probe(StrEnum):
+    """A part of the trial that is skipped if the account does not allow it."""
+
+    THREE_MEMBERS = "a cluster of three members"
+    OTHER_REGION = "the copy of a snapshot to another region"
+    QUOTA = "the probes of the vCPU quota"
+    SECRETS = "the probes of Secrets Manager"
+    PROBE_STACK = "the probes of Lambda and SSM"
+    REPEATED_SUBNET = "the probe of a repeated subnet"
+    UNLISTED_INSTANCE = "the deletion of an instance that EC2 no longer lists"
 
 
 @dataclass(frozen=True)
@@ -59,8 +74,22 @@ class TrialObservations:
     """The source of boto3's credentials, such as ``login``, and their remaining lifetime."""
     phase_seconds: dict[str, float] = field(default_factory=dict)
     """The duration of each phase of the trial."""
+    skipped: dict[Probe, str] = field(default_factory=dict)
+    """The reason why each skipped probe was skipped."""
+    commands: list[tuple[str, int]] = field(default_factory=list)
+    """The name and the exit status of each subcommand of ``etcd-resize`` that the trial ran."""
+    peak_size: int = MAX_MEMBERS
+    """The size to which the cluster grew."""
+    restore_key_counts: tuple[int, int, int] | None = None
+    """The number of keys at the time of the snapshot, before the restore, and after the restore."""
+    repeated_subnet: str | None = None
+    """Lambda's response to a VPC configuration that lists a subnet twice."""
+    unlisted_instance_deletion: str | None = None
+    """The outcome of deleting a stack whose terminated instance EC2 no longer listed."""
+    express_failures: list[str] | None = None
+    """The failures during a replacement with ``sam deploy --express``."""
     events: list[Event] = field(default_factory=list)
-    """The events of all stacks, oldest first."""
+    """The events of the cluster, its client and its network, oldest first, except those in express mode."""
     access_denials: list[str] | None = None
     """The messages about missing permissions that the cluster's functions have logged."""
     status_after_expiry: str | None = None
@@ -78,7 +107,7 @@ class TrialObservations:
     limits: tuple[int, int] | None = None
     """The account's vCPU quota, and the volume size in GiB that the default image needs."""
     usage: Usage | None = None
-    """The quota of vCPUs and its use, as the command saw them while three members ran."""
+    """The quota of vCPUs and its use, as the command saw them while the cluster had its peak size."""
     concurrency: int | None = None
     """The concurrent executions that Lambda allows the account."""
     memory_refusal: str | None = None
@@ -149,6 +178,40 @@ class TrialObservations:
 
 CheckResult = tuple[bool, str]
 """Whether an assumption held, and a description of what the trial observed."""
+
+
+def _check_commands_succeed(facts: TrialObservations) -> CheckResult | None:
+    failures = [f"`{name}` exited with {status}" for name, status in facts.commands if status]
+    if failures or {name for name, _ in facts.commands} >= {*USER_COMMANDS}:
+        return _check_list_is_empty(failures, ", ".join(dict(facts.commands)))
+    return None
+
+
+def _check_restore_returns_to_snapshot(facts: TrialObservations) -> CheckResult | None:
+    if facts.restore_key_counts is None:
+        return None
+    saved, before, after = facts.restore_key_counts
+    return (
+        0 < saved == after < before,
+        f"{saved} keys were saved; {before} before the restore, {after} after it",
+    )
+
+
+def _check_repeated_subnet_accepted(facts: TrialObservations) -> CheckResult | None:
+    response = facts.repeated_subnet
+    return None if response is None else (response == ACCEPTED, response)
+
+
+def _check_unlisted_instance_deleted(facts: TrialObservations) -> CheckResult | None:
+    return _check_response_contains(facts.unlisted_instance_deletion, "DELETE_COMPLETE")
+
+
+def _check_memory_refusal(facts: TrialObservations) -> CheckResult | None:
+    return _check_response_contains(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
+
+
+def _check_deleted_ssm_parameter_refusal(facts: TrialObservations) -> CheckResult | None:
+    return _check_response_contains(facts.parameter_refusal, "Unable to fetch parameters")
 
 
 def _check_service_role_permissions(facts: TrialObservations) -> CheckResult | None:
@@ -231,6 +294,8 @@ def _make_instance_event_order_check(
 
 def _check_parallel_stack_deletion(facts: TrialObservations) -> CheckResult | None:
     """Check that CloudFormation deleted several nested stacks of one parent concurrently."""
+    if facts.peak_size < MAX_MEMBERS:  # No resize removes two members at once.
+        return None
     times: dict[tuple[str, str], list[float]] = {}
     for event in facts.events:
         if (
@@ -337,7 +402,7 @@ def _check_quota_and_image_size(facts: TrialObservations) -> CheckResult | None:
 def _check_members_count_towards_vcpu_quota(facts: TrialObservations) -> CheckResult | None:
     if (usage := facts.usage) is None:
         return None
-    is_counted = usage.by_cluster == MAX_MEMBERS * usage.per_instance
+    is_counted = usage.by_cluster == facts.peak_size * usage.per_instance
     shown = f"the quota is {usage.quota}; the members use {usage.by_cluster}, and others {usage.by_others}"
     return (is_counted and usage.by_cluster + usage.by_others <= usage.quota, shown)
 
@@ -540,6 +605,13 @@ Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult 
 ASSUMPTIONS: Assumptions = {
     "CloudFormation has all permissions with the service role": _check_service_role_permissions,
     "The functions have all permissions within their boundary": _check_function_permissions,
+    "The commands of `etcd-resize` succeed": _check_commands_succeed,
+    "A restore brings back the keys of the snapshot": _check_restore_returns_to_snapshot,
+    "Lambda accepts a subnet twice, which a stack of release 0.7 can pass to it": _check_repeated_subnet_accepted,
+    "The service role can delete an instance that EC2 no longer lists": _check_unlisted_instance_deleted,
+    "`sam deploy --express` replaces a member, and keeps the keys": lambda facts: _check_list_is_empty(
+        facts.express_failures, "nothing failed"
+    ),
     "Without a service role, a change fails when the credentials expire": (
         _check_stack_change_fails_after_credentials_expire
     ),
@@ -556,12 +628,8 @@ ASSUMPTIONS: Assumptions = {
     f"Lambda reports the account's concurrent executions, and allows at least {MIN_CONCURRENCY}": (
         _check_lambda_concurrency_sufficient
     ),
-    "Lambda refuses too much memory with the message that `etcd-resize why` knows": lambda facts: (
-        _check_response_contains(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
-    ),
-    "CloudFormation refuses an update at once if its SSM parameter is deleted": lambda facts: (
-        _check_response_contains(facts.parameter_refusal, "Unable to fetch parameters")
-    ),
+    "Lambda refuses too much memory with the message that `etcd-resize why` knows": _check_memory_refusal,
+    "CloudFormation refuses an update at once if its SSM parameter is deleted": _check_deleted_ssm_parameter_refusal,
     "A secret without a value is not found when it is read, and takes a first value": (
         _check_empty_secret_unreadable_but_writable
     ),
@@ -628,6 +696,27 @@ ASSUMPTIONS: Assumptions = {
     ),
 }
 """The check for each assumption. The most uncertain assumptions come first."""
+CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckResult | None]]] = {
+    Probe.THREE_MEMBERS: [_check_parallel_stack_deletion],
+    Probe.OTHER_REGION: [_check_cross_region_copy],
+    Probe.QUOTA: [_check_quota_and_image_size, _check_members_count_towards_vcpu_quota],
+    Probe.SECRETS: [
+        _check_empty_secret_unreadable_but_writable,
+        _check_secret_request_token_not_reusable,
+        _check_errors_mention_scheduled_secret_deletion,
+    ],
+    Probe.PROBE_STACK: [
+        _check_boundary_limits_presigned_uploads,
+        _check_metric_filter_matches_lambda_timeout,
+        _check_memory_refusal,
+        _check_deleted_ssm_parameter_refusal,
+        _check_deleted_ssm_parameter_keeps_resolved_value,
+        _check_only_deleted_ssm_parameter_is_invalid,
+    ],
+    Probe.REPEATED_SUBNET: [_check_repeated_subnet_accepted],
+    Probe.UNLISTED_INSTANCE: [_check_unlisted_instance_deleted],
+}
+"""The checks that depend on each probe."""
 UNCHECKED_ASSUMPTIONS = (
     "How a function responds after two idle weeks: change the cluster's size after that time.",
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
@@ -640,13 +729,15 @@ UNCHECKED_ASSUMPTIONS = (
 def evaluate_assumptions(facts: TrialObservations, assumptions: Assumptions) -> dict[str, CheckResult | None]:
     """Return the result of each assumption's check.
 
-    The assumption about expired credentials is omitted if the credentials outlasted the trial.
+    An assumption is omitted if it was not observed because its probe was skipped, or because the credentials
+    outlasted the trial.
     """
+    optional = {check for probe in facts.skipped for check in CHECKS_BY_PROBE[probe]}
+    optional.add(_check_stack_change_fails_after_credentials_expire)
     return {
-        assumption: check(facts)
+        assumption: result
         for assumption, check in assumptions.items()
-        if check != _check_stack_change_fails_after_credentials_expire
-        or facts.status_after_expiry is not None
+        if (result := check(facts)) or check not in optional
     }
 
 
@@ -670,7 +761,7 @@ def select_playground_assumptions(*, has_dns: bool) -> Assumptions:
 def render_report(facts: TrialObservations, title: str, assumptions: Assumptions) -> str:
     """Render the trial's results as Markdown for a bug tracker.
 
-    The unconfirmed assumptions come first. The confirmed ones follow in a collapsed section.
+    The unconfirmed assumptions and the skipped probes come first. The confirmed ones follow in a collapsed section.
     """
     results = evaluate_assumptions(facts, assumptions)
     unconfirmed = list_unconfirmed_assumptions(facts, assumptions)
@@ -680,6 +771,8 @@ def render_report(facts: TrialObservations, title: str, assumptions: Assumptions
         "",
     ]
     lines += [*_render_table(results, unconfirmed), ""] if unconfirmed else []
+    for probe, reason in facts.skipped.items():
+        lines += [f"Skipped {probe}: {_redact_escape_and_truncate_cell(reason)}", ""]
     lines += [
         "<details><summary>What held, and how long it took</summary>",
         "",

@@ -1,51 +1,60 @@
-"""Check whether the trial fits into the account's quotas, before anything is created."""
+"""Check whether the trial fits into the account's quotas and plan, before anything is created."""
 
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import quota, release_template
 from playground.client.account import PlaygroundError
 
 MAX_MEMBERS = 3
-"""The maximum number of concurrent instances. The trial replaces a member only in a cluster of one."""
+"""The size to which the cluster grows if the quota allows it."""
+MIN_INSTANCES = 2
+"""The number of concurrent instances that the trial needs to replace the member of a cluster of one."""
 MIN_CONCURRENCY = 10
 """The concurrent executions of Lambda that the trial needs, and that a new account is assumed to have."""
 
 
-def choose_instance_type(account: Account, stack: str) -> str:
-    """Return the instance type for the trial's cluster, preferably the template's default.
+@dataclass(frozen=True)
+class Layout:
+    """The instance type of the trial's cluster, and the size to which the cluster grows."""
 
-    If the default exceeds the account's vCPU quota, return a type with one vCPU. Raise PlaygroundError if neither
-    fits. If AWS does not report the quota, return the default.
+    instance_type: str
+    peak_size: int = MAX_MEMBERS
+
+
+def choose_layout(account: Account, stack: str) -> Layout:
+    """Return a layout that the account can launch, or raise PlaygroundError if there is none.
+
+    If three instances of the default type exceed the vCPU quota, choose a type with one vCPU, provided that the
+    account's plan is known to allow it. Otherwise, choose fewer members. An unknown quota refuses nothing.
     """
-    defaults = release_template.get_parameter_defaults()
-    default = defaults["InstanceType"]
-    demand = build_peak_instance_demand(default)
-    try:
+    defaults = {**release_template.get_parameter_defaults(), "SubnetIds": ""}
+    demand, usage = quota.Demand(defaults["InstanceType"], MAX_MEMBERS, 0, ()), None
+    with suppress(BotoCoreError, ClientError):
+        if quota.check_free_plan(account, stack, demand, defaults, None):
+            raise PlaygroundError(
+                f"The trial needs {demand.instance_type}, which this account's Free plan cannot launch in"
+                f" {account.region}. Nothing was created."
+            )
+    with suppress(ClientError):
         usage = quota.read_vcpu_quota_usage(account, stack, demand)
-    except ClientError:
-        return default
     if usage is None or quota.fits_into_vcpu_quota(demand, usage):
-        return default
-    smaller = quota.find_single_vcpu_instance_type(account, {**defaults, "SubnetIds": ""})
-    if smaller and usage.free_vcpus >= MAX_MEMBERS:
-        return smaller
-    needed = MAX_MEMBERS * (1 if smaller else usage.per_instance)
+        return Layout(demand.instance_type)
+    instance_type, vcpus = demand.instance_type, usage.per_instance
+    if (smaller := quota.find_single_vcpu_instance_type(account, defaults)) and smaller.is_allowed:
+        instance_type, vcpus = smaller.name, 1
+    if (room := usage.free_vcpus // vcpus) >= MIN_INSTANCES:
+        return Layout(instance_type, min(room, MAX_MEMBERS))
     raise PlaygroundError(
-        f"The trial needs {needed} vCPUs, and this account's quota in {usage.region}"
-        f" has {usage.free_vcpus} of {usage.quota}"
-        f" left. Nothing was created. Raise EC2's quota {quota.QUOTA_CODE} in the Service Quotas console, or choose"
-        " another region."
+        f"The trial needs {MIN_INSTANCES * vcpus} vCPUs, and this account's quota in {usage.region} has"
+        f" {usage.free_vcpus} of {usage.quota} left. Nothing was created. Raise EC2's quota {quota.QUOTA_CODE} in"
+        " the Service Quotas console."
     )
-
-
-def build_peak_instance_demand(instance_type: str, previous_size: int = 0) -> quota.Demand:
-    """Describe the most EC2 instances that the trial runs at once, as input for the vCPU quota check."""
-    return quota.Demand(instance_type, MAX_MEMBERS, previous_size, ())
 
 
 def get_and_validate_lambda_concurrency_limit(account: Account) -> int | None:

@@ -13,22 +13,41 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, WaiterError
 
-from etcd_resize.aws import format_aws_error
+from etcd_resize.aws import format_aws_error, get_error_code
 from etcd_resize_cli import release_files
 
 ACCEPTED = "accepted"
 PARAMETER_VALUE = "a probe of the trial"
 MEMORY_SIZES_MB = (3008, 10241)
 """Many new accounts refuse the first size. The second one is more than Lambda gives to an ordinary function."""
+FORBIDDEN_CODES = {
+    "403",
+    "AccessDenied",
+    "AccessDeniedException",
+    "OptInRequired",
+    "SubscriptionRequiredException",
+    "UnauthorizedOperation",
+}
+"""The error codes for a call that a policy or the account's plan forbids."""
+
+
+def is_forbidden(error: Exception) -> bool:
+    """Return whether an error shows that the account forbids a call, or a resource of a stack."""
+    return get_error_code(error) in FORBIDDEN_CODES or "service control policy" in str(error)
 
 
 def _call_and_describe_outcome(call: Callable[..., object], **arguments: object) -> str:
-    """Call an AWS API, and return ``ACCEPTED`` if it succeeds, or the error's code and message if it fails."""
+    """Call an AWS API, and return ``ACCEPTED`` if it succeeds, or the error's code and message if it fails.
+
+    A denial is raised, because it reveals nothing about the behaviour that is probed.
+    """
     try:
         call(**arguments)
     except ClientError as error:
+        if is_forbidden(error):
+            raise
         return format_aws_error(error)
     return ACCEPTED
 
@@ -46,6 +65,22 @@ def probe_lambda_memory_limit_error(lambda_: Any, function: str) -> str:
             return response
         lambda_.get_waiter("function_updated_v2").wait(FunctionName=function)
     return ACCEPTED
+
+
+def probe_repeated_subnet(lambda_: Any, function: str) -> str:
+    """List a subnet twice in the VPC configuration of a Lambda function, and return AWS's response."""
+    current = lambda_.get_function_configuration(FunctionName=function)["VpcConfig"]
+    subnets = [*current["SubnetIds"], current["SubnetIds"][0]]
+    response = _call_and_describe_outcome(
+        lambda_.update_function_configuration,
+        FunctionName=function,
+        VpcConfig={"SubnetIds": subnets, "SecurityGroupIds": current["SecurityGroupIds"]},
+    )
+    try:
+        lambda_.get_waiter("function_updated_v2").wait(FunctionName=function)
+    except WaiterError as error:
+        return str(error.last_response.get("Configuration", {}).get("LastUpdateStatusReason", error))
+    return response
 
 
 def probe_secret_without_value(secrets: Any, name: str) -> tuple[str, str]:

@@ -1,4 +1,4 @@
-"""Test the report of `make aws-trial`.
+"""Test the report and the cleanup of `make aws-trial`.
 
 With `PLAYGROUND=1` and a playground that deviates from AWS in one respect, the report must name that deviation.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
@@ -15,30 +16,175 @@ from unittest import mock
 import pytest
 from botocore import credentials
 
+from etcd_resize.aws import find_instances
 from etcd_resize_cli.deployment import quota
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
+from playground.client.profiles import PROFILES
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
+from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.assumptions import (
     ASSUMPTIONS,
     Event,
+    Probe,
     TrialObservations,
     render_report,
     select_playground_assumptions,
 )
 from scripts.aws_trial.probes import PARAMETER_VALUE
-from scripts.aws_trial.trial import TRIAL_DIR
+from scripts.aws_trial.resources import TrialResources
+from scripts.aws_trial.trial import TRIAL_DIR, Trial
 from tests.support.addresses import COMMAND_NETWORK, find_free_port
 
 DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"
+UPLOAD_BUCKET = "etcd-resize-000000000000-us-east-1"
+CLUSTER_TEMPLATE = """
+Parameters: {ClusterSize: {Type: String, Default: '1'}}
+Resources: {Handle: {Type: AWS::CloudFormation::WaitConditionHandle}}
+"""
+
+
+def run_trial(folder: Path, *options: str) -> int:
+    """Run the trial in its own playground, and return its exit status."""
+    paths = ["--directory", str(folder / "playground"), "--result", str(folder)]
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        with mock.patch.dict(os.environ):
+            return main(
+                [
+                    "--playground",
+                    "--network",
+                    COMMAND_NETWORK,
+                    "--port",
+                    str(find_free_port()),
+                    *paths,
+                    *options,
+                ]
+            )
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def list_resources(account: TrialAccount) -> list[str]:
+    """Return the names of the account's stacks, buckets, roles, secrets and running instances."""
+    stacks = account.client("cloudformation").describe_stacks()["Stacks"]
+    instances = find_instances(account.client("ec2"), {"instance-state-name": ["running"]})
+    return sorted(
+        [stack["StackName"] for stack in stacks]
+        + [bucket["Name"] for bucket in account.client("s3").list_buckets()["Buckets"]]
+        + [role["RoleName"] for role in account.client("iam").list_roles()["Roles"]]
+        + [secret["Name"] for secret in account.client("secretsmanager").list_secrets()["SecretList"]]
+        + [instance["InstanceId"] for instance in instances]
+    )
+
+
+@pytest.fixture
+def remaining(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Return a list that receives the resources that a trial has added to the account and left there."""
+    names, run = ["the trial has not ended"], Trial.run
+
+    def run_and_list_resources(trial: Trial) -> None:
+        before = list_resources(trial.account)
+        try:
+            run(trial)
+        finally:
+            names[:] = [name for name in list_resources(trial.account) if name not in before]
+
+    monkeypatch.setattr(Trial, "run", run_and_list_resources)
+    return names
+
+
+@pytest.fixture
+def account(tmp_path: Path) -> Iterator[TrialAccount]:
+    with (
+        Playground(tmp_path / "playground", network=COMMAND_NETWORK, port=find_free_port()) as playground,
+        mock.patch.dict(os.environ, playground.environment, XDG_CONFIG_HOME=str(tmp_path)),
+    ):
+        yield TrialAccount(print)
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(1200)
+def test_trial_skips_what_a_restricted_account_forbids(tmp_path: Path, remaining: list[str]) -> None:
+    status = run_trial(tmp_path, "--account", "restricted")
+    text = (tmp_path / "page.md").read_text(encoding="utf-8")
+    assert status == 0, text
+    assert re.findall(r"^Skipped (.*?):", text, re.MULTILINE) == [Probe.THREE_MEMBERS, Probe.OTHER_REGION]
+    assert remaining == []
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(600)
+def test_trial_cleans_up_after_ctrl_c_during_a_deployment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remaining: list[str]
+) -> None:
+    initialize = TrialAccount.__init__
+
+    def initialize_with_interruption(account: TrialAccount, _echo: object) -> None:
+        def press_ctrl_c_once_the_cluster_exists(line: str) -> None:
+            print(line)  # noqa: T201 - pytest shows the output after a failure
+            if account.get_stack_status("etcd-trial") in {"CREATE_IN_PROGRESS", "DELETE_IN_PROGRESS"}:
+                signal.raise_signal(signal.SIGINT)
+
+        initialize(account, press_ctrl_c_once_the_cluster_exists)
+
+    monkeypatch.setattr(TrialAccount, "__init__", initialize_with_interruption)
+    assert run_trial(tmp_path, "--account", "restricted") == 130
+    assert "create a cluster" not in (tmp_path / "page.md").read_text(encoding="utf-8")
+    assert remaining == []
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(600)
+def test_trial_cleans_up_after_a_failed_deployment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remaining: list[str]
+) -> None:
+    monkeypatch.setitem(PROFILES, "failing", {"launch-fails": "Member1"})
+    assert run_trial(tmp_path, "--account", "failing") == 1
+    assert "`deploy` exited with 1" in (tmp_path / "page.md").read_text(encoding="utf-8")
+    assert remaining == []
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(300)
+def test_cleanup_keeps_what_others_use_and_continues_after_an_error(account: TrialAccount) -> None:
+    cloudformation, resources = account.client("cloudformation"), TrialResources(account, print)
+    role_arn = account.run_command("role")[1].split()[-1]
+    account.create_bucket(UPLOAD_BUCKET, account.region)
+    cloudformation.create_stack(StackName="other", TemplateBody=CLUSTER_TEMPLATE, RoleARN=role_arn)
+    before = list_resources(account)
+    assert resources.delete_all() == ["the role etcd-resize"]
+    assert list_resources(account) == before
+
+    account.delete_stack("other")
+    before, resources = list_resources(account), TrialResources(account, print)
+    account.create_bucket(resources.bucket, account.region)
+    cloudformation.create_change_set(
+        StackName="etcd-trial",
+        ChangeSetName="interrupted",
+        ChangeSetType="CREATE",
+        TemplateBody=CLUSTER_TEMPLATE,
+    )
+    cloudformation.create_stack(
+        StackName="etcd-trial-probes", TemplateBody=CLUSTER_TEMPLATE, EnableTerminationProtection=True
+    )
+    with pytest.raises(PlaygroundError, match="needs the names of these resources: the stack etcd-trial,"):
+        TrialResources(account, print)
+    assert resources.delete_all() == ["the stack etcd-trial-probes"]
+    assert list_resources(account) == sorted([*before, "etcd-trial-probes"])
 
 
 @pytest.mark.long
 @pytest.mark.stack
 @pytest.mark.timeout(1200)
 def test_report_names_the_assumption_that_does_not_hold(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remaining: list[str]
 ) -> None:
     original_environment = Playground._build_server_environment
 
@@ -47,15 +193,10 @@ def test_report_names_the_assumption_that_does_not_hold(
         return variables | {"PYTHONPATH": f"{DEVIATION_DIRECTORY}{os.pathsep}{variables['PYTHONPATH']}"}
 
     monkeypatch.setattr(Playground, "_build_server_environment", environment)
-    path_options = ["--directory", str(tmp_path / "playground"), "--result", str(tmp_path)]
-    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    with mock.patch.dict(os.environ):
-        status = main(
-            ["--playground", "--network", COMMAND_NETWORK, "--port", str(find_free_port()), *path_options]
-        )
-    for number, handler in handlers.items():
-        signal.signal(number, handler)
+    status = run_trial(tmp_path)
     text = (tmp_path / "page.md").read_text(encoding="utf-8")
+    assert remaining == []
+    assert "Skipped" not in text
     assumptions = re.findall(r"^\| .* \| (?:\*\*no\*\*|not seen) \|.*$", text, re.MULTILINE)
     assert status == 1
     assert len(assumptions) == 1, text
@@ -128,26 +269,35 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
     assert "names of several members within a minute | yes | 2 changes, the longest took 7 s |" in rows
 
 
-def choose_type_with_quota(
-    monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | None = "c6g.medium"
-) -> str:
+def choose_layout(monkeypatch: pytest.MonkeyPatch, vcpus: int, *, is_allowed: bool | None) -> capacity.Layout:
+    smaller = quota.SmallerType("c6g.medium", is_allowed)
+    monkeypatch.setattr(quota, "check_free_plan", lambda *_: "")
     monkeypatch.setattr(quota, "read_vcpu_quota_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
     monkeypatch.setattr(quota, "find_single_vcpu_instance_type", lambda *_: smaller)
-    return capacity.choose_instance_type(mock.Mock(), "etcd-trial")
+    return capacity.choose_layout(mock.Mock(), "etcd-trial")
 
 
-@pytest.mark.parametrize(("vcpus", "expected"), [(6, "t4g.small"), (5, "c6g.medium"), (3, "c6g.medium")])
-def test_the_trial_chooses_an_instance_type_that_fits_the_quota(
-    monkeypatch: pytest.MonkeyPatch, vcpus: int, expected: str
+@pytest.mark.parametrize(
+    ("vcpus", "is_allowed", "expected"),
+    [
+        (6, True, ("t4g.small", 3)),
+        (5, True, ("c6g.medium", 3)),
+        (2, True, ("c6g.medium", 2)),
+        (5, False, ("t4g.small", 2)),
+        (5, None, ("t4g.small", 2)),
+    ],
+)
+def test_the_trial_chooses_a_layout_that_fits_the_quota_and_the_plan(
+    monkeypatch: pytest.MonkeyPatch, vcpus: int, expected: tuple[str, int], *, is_allowed: bool | None
 ) -> None:
-    assert choose_type_with_quota(monkeypatch, vcpus) == expected
+    assert choose_layout(monkeypatch, vcpus, is_allowed=is_allowed) == capacity.Layout(*expected)
 
 
 def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(PlaygroundError, match=r"needs 3 vCPUs, .* has 2 of 2 left"):
-        choose_type_with_quota(monkeypatch, 2)
-    with pytest.raises(PlaygroundError, match=r"needs 6 vCPUs, .* has 5 of 5 left"):
-        choose_type_with_quota(monkeypatch, 5, smaller=None)
+    with pytest.raises(PlaygroundError, match=r"needs 2 vCPUs, .* has 1 of 1 left"):
+        choose_layout(monkeypatch, 1, is_allowed=True)
+    with pytest.raises(PlaygroundError, match=r"needs 4 vCPUs, .* has 3 of 3 left"):
+        choose_layout(monkeypatch, 3, is_allowed=False)
     account = mock.Mock()
     account.client().get_account_settings.return_value = {"AccountLimit": {"ConcurrentExecutions": 5}}
     with pytest.raises(PlaygroundError, match="this account allows 5"):
@@ -207,6 +357,13 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
         (
             TrialObservations(check_memory_mb=512, snapshot_check=(0, "")),
             TrialObservations(check_memory_mb=3008, snapshot_check=(0, "")),
+        ),
+        (TrialObservations(restore_key_counts=(5, 8, 5)), TrialObservations(restore_key_counts=(5, 8, 8))),
+        (TrialObservations(repeated_subnet="accepted"), TrialObservations(repeated_subnet="not accepted")),
+        (TrialObservations(express_failures=[]), TrialObservations(express_failures=["Cluster: timeout"])),
+        (
+            TrialObservations(unlisted_instance_deletion="DELETE_COMPLETE"),
+            TrialObservations(unlisted_instance_deletion="DELETE_FAILED not authorized"),
         ),
         (TrialObservations(retained_network_fields=[]), TrialObservations(retained_network_fields=["VpcId"])),
     ],

@@ -1,0 +1,236 @@
+"""Name the resources of the trial, and delete them afterwards.
+
+A resource belongs to the trial only if it did not exist when the trial began. The service role and the upload bucket
+are shared by all clusters, so they also stay if another cluster may have started to use them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
+from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.cloud.stacks import REVIEW_STATUS
+from playground.client.account import PlaygroundError
+from scripts.aws_trial.account import TrialAccount
+from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
+
+CLIENT_STACK_NAME = f"{CLUSTER_STACK_NAME}-client"
+EXPIRY_STACK_NAME = f"{CLUSTER_STACK_NAME}-late"
+INSTANCE_STACK_NAME = f"{CLUSTER_STACK_NAME}-instance"
+NETWORK_STACK_NAME = f"{CLUSTER_STACK_NAME}-network"
+PROBES_NAME = f"{CLUSTER_STACK_NAME}-probes"
+"""The name of the stack of ``probes.yaml`` and of its SSM parameter, and the prefix of the secrets' names."""
+STACK_NAMES = (
+    CLUSTER_STACK_NAME,
+    INSTANCE_STACK_NAME,
+    EXPIRY_STACK_NAME,
+    PROBES_NAME,
+    CLIENT_STACK_NAME,
+    NETWORK_STACK_NAME,
+)
+"""The stacks of the trial, in the order of their deletion. Those that cost money come first."""
+BUCKET_RESOURCE_TYPE = "AWS::S3::Bucket"
+NOT_FOUND_CODE_PATTERN = re.compile("404|NoSuch|NotFound")
+
+
+class TrialResources:
+    """The resources that one trial creates. The constructor raises PlaygroundError if one of their names is taken."""
+
+    def __init__(self, account: TrialAccount, echo: Callable[[str], None]) -> None:
+        self._account, self._echo = account, echo
+        self._upload_bucket = f"etcd-resize-{account.account_id}-{account.region}"
+        # The service role may read buckets whose names have this prefix.
+        self.bucket = f"{self._upload_bucket}-trial"
+        self.copy_bucket = f"{self.bucket}-copies"
+        self._stack_ids: dict[str, str] = {}
+        self._leftovers: list[str] = []
+        self._owns_parameter = False
+        self.record_initial_state()
+
+    def record_initial_state(self) -> None:
+        """Record which shared resources exist already. Raise PlaygroundError if one of the trial's names is taken.
+
+        Call this again after a prompt, during which the account may have changed.
+        """
+        taken = [f"the stack {name}" for name in STACK_NAMES if self._account.describe_stack(name)]
+        taken += [
+            f"the bucket {name}"
+            for name in (self.bucket, self.copy_bucket)
+            if self._exists(BUCKET_RESOURCE_TYPE, name)
+        ]
+        if taken:
+            raise PlaygroundError(
+                f"The trial needs the names of these resources: {', '.join(taken)}. Nothing was created. If an"
+                " earlier trial has left them, delete them first."
+            )
+        self._owns_role = not (
+            roles.describe_role(self._account) or self._account.describe_stack(roles.ROLE_STACK_NAME)
+        )
+        self._owns_upload_bucket = not self._exists(BUCKET_RESOURCE_TYPE, self._upload_bucket)
+        self._initial_deployments = self._list_cluster_deployments()
+
+    def create_parameter(self, value: str) -> None:
+        """Create the SSM parameter of the probes. Raise ClientError if it exists already."""
+        self._account.client("ssm").put_parameter(Name=PROBES_NAME, Value=value, Type="String")
+        self._owns_parameter = True
+
+    def remember_stack_ids(self) -> None:
+        """Remember the IDs of the trial's stacks, because a deleted stack cannot be found by its name."""
+        for name in STACK_NAMES:
+            self._remember_stack_id(name)
+
+    def _remember_stack_id(self, name: str) -> None:
+        if stack := self._account.describe_stack(name):
+            self._stack_ids[name] = stack["StackId"]
+
+    def collect_events(self, *names: str) -> list[Event]:
+        """Return the events of the remembered stacks with these names, even if the stacks have been deleted."""
+        return self._account.collect_events(
+            *(self._stack_ids[name] for name in names if name in self._stack_ids)
+        )
+
+    def delete_all(self) -> list[str]:
+        """Delete everything that the trial created, and return a description of each resource that may remain."""
+        for name in STACK_NAMES:
+            with self._continue_after_error(f"the stack {name}"):
+                self._delete_stack(name)
+        resources = set[tuple[str, str]]()
+        with self._continue_after_error("the resources that the stacks retain"):
+            events = self.collect_events(*STACK_NAMES)
+            resources = {(event.resource_type, event.physical_id) for event in events if event.physical_id}
+        retained_buckets = [name for kind, name in resources if kind == BUCKET_RESOURCE_TYPE]
+        for bucket in (self.copy_bucket, self.bucket, *retained_buckets, self._upload_bucket):
+            with self._continue_after_error(f"the bucket {bucket}"):
+                self._delete_bucket(bucket)
+        if self._owns_parameter:
+            ssm = self._account.client("ssm")
+            with (
+                self._continue_after_error(f"the SSM parameter {PROBES_NAME}"),
+                suppress(ssm.exceptions.ParameterNotFound),
+            ):
+                ssm.delete_parameter(Name=PROBES_NAME)
+        if self._owns_role:
+            with self._continue_after_error(f"the role {roles.ROLE_NAME}"):
+                self._delete_role()
+        for kind, name in sorted(resources):
+            with self._continue_after_error(f"{kind} {name}"):
+                if kind != BUCKET_RESOURCE_TYPE and self._exists(kind, name):
+                    self._leftovers.append(f"{kind} {name}")
+        return self._leftovers
+
+    @contextmanager
+    def _continue_after_error(self, resource: str) -> Iterator[None]:
+        """Record the resource as a leftover if the ``with`` block fails."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - no error may prevent the deletion of the other resources
+            self._echo(f"Could not clean up {resource}: {error}")
+            self._leftovers.append(resource)
+
+    def _delete_stack(self, name: str) -> None:
+        """Delete a stack if it exists, and raise PlaygroundError if it remains."""
+        account = self._account
+        self._remember_stack_id(name)
+        # An interrupted operation may still be running. The expiry stack would wait for its signal for two hours.
+        get_status = (
+            account.get_stack_status if name == EXPIRY_STACK_NAME else account.wait_for_stack_operation
+        )
+        if not (status := get_status(name)):
+            return
+        if name == CLUSTER_STACK_NAME and status != REVIEW_STATUS:
+            has_failed, _ = account.run_command("delete", "--yes")
+            if has_failed:
+                account.run_command("delete", "--yes", "--without-snapshot")
+        if (
+            account.describe_stack(name)
+            and account.delete_stack(name) == "DELETE_FAILED"
+            and name == INSTANCE_STACK_NAME
+        ):
+            # This failure is what the stack probes. ``delete_all`` verifies that the instance is gone.
+            account.delete_stack(name, "FORCE_DELETE_STACK")
+        if status := account.get_stack_status(name):
+            raise PlaygroundError(f"It is in {status}. {account.get_failure_reason(name)}")
+
+    def _delete_bucket(self, name: str) -> None:
+        """Delete a bucket if it exists, unless it is shared. Raise PlaygroundError if the cluster still needs it."""
+        if not self._exists(BUCKET_RESOURCE_TYPE, name):
+            return
+        if name == self._upload_bucket and not self._owns_upload_bucket:
+            self._echo(f"The bucket {name} existed before the trial, so it stays, with the uploaded release.")
+        elif name != self.copy_bucket and self._account.describe_stack(CLUSTER_STACK_NAME):
+            raise PlaygroundError(f"The stack {CLUSTER_STACK_NAME} needs it until it is deleted.")
+        elif name == self._upload_bucket and self._list_cluster_deployments() - self._initial_deployments:
+            self._echo(f"The bucket {name} stays, because another cluster was deployed during the trial.")
+        else:
+            self._account.delete_bucket(name)
+
+    def _list_cluster_deployments(self) -> set[tuple[str, object]]:
+        """Return the ID and the time of the last update of each stack in the region that may be a cluster."""
+        return {
+            (stack["StackId"], stack.get("LastUpdatedTime"))
+            for stack in paginate(self._account.client("cloudformation"), "describe_stacks", "Stacks")
+            if "ClusterSize" in parse_stack_parameters(stack)
+        }
+
+    def _delete_role(self) -> None:
+        """Delete the service role unless a stack uses it, or delete what its failed creation has left."""
+        account, stack = self._account, roles.ROLE_STACK_NAME
+        if not account.wait_for_stack_operation(stack):
+            return
+        if roles.find_service_role(account):
+            # The role is as new as the trial, so no earlier cluster in an unreadable region can depend on it.
+            account.run_command("role", "--delete", "--ignore-unreadable-regions")
+        else:
+            account.client("cloudformation").update_termination_protection(
+                StackName=stack, EnableTerminationProtection=False
+            )
+            account.delete_stack(stack)
+        if status := account.get_stack_status(stack):
+            raise PlaygroundError(f"Its stack {stack} is in {status}.")
+
+    def _exists(self, resource_type: str, physical_id: str) -> bool:
+        """Return whether a resource exists. Raise ClientError if AWS does not tell.
+
+        Only the types that cost money or could surprise the user later are checked. For other types, return False.
+        """
+        check_exists = self._existence_checks.get(resource_type)
+        try:
+            return bool(check_exists and check_exists(physical_id))
+        except ClientError as error:
+            if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)):
+                return False
+            raise
+
+    @cached_property
+    def _existence_checks(self) -> dict[str, Callable[[str], bool]]:
+        """Return a function for each resource type that checks whether a physical ID still exists."""
+        ec2, s3, functions, logs, kms = map(self._account.client, ("ec2", "s3", "lambda", "logs", "kms"))
+
+        def is_instance_alive(instance: str) -> bool:
+            response = ec2.describe_instances(InstanceIds=[instance])["Reservations"]
+            return any(
+                instance["State"]["Name"] != "terminated"
+                for reservation in response
+                for instance in reservation["Instances"]
+            )
+
+        return {
+            INSTANCE_RESOURCE_TYPE: is_instance_alive,
+            "AWS::EC2::VPC": lambda physical_id: bool(ec2.describe_vpcs(VpcIds=[physical_id])["Vpcs"]),
+            BUCKET_RESOURCE_TYPE: lambda physical_id: bool(s3.head_bucket(Bucket=physical_id)),
+            "AWS::Logs::LogGroup": lambda physical_id: bool(
+                logs.describe_log_groups(logGroupNamePrefix=physical_id)["logGroups"]
+            ),
+            "AWS::Lambda::LayerVersion": lambda physical_id: bool(
+                functions.get_layer_version_by_arn(Arn=physical_id)
+            ),
+            "AWS::KMS::Key": lambda physical_id: (
+                kms.describe_key(KeyId=physical_id)["KeyMetadata"]["KeyState"] != "PendingDeletion"
+            ),
+        }
