@@ -30,7 +30,8 @@ check it has skipped.
 
 | Check | What happens |
 |---|---|
-| Do the new instances fit into your account's EC2 quota of vCPUs? | If not, `deploy`, `resize`, `replace` and \
+| Do the new instances fit into your account's EC2 quota of vCPUs, and does \
+[its plan](../guides/aws-account.md#the-free-plan) allow their type? | If not, `deploy`, `resize`, `replace` and \
 `upgrade` refuse the change. `repair` is never refused for this reason. |
 | Is the instance type available in the zones of your subnets? | If not, `deploy` refuses the change. |
 | Would the parameter `Domain` hide other DNS names in the VPC? | If so, `deploy` refuses the change. |
