@@ -21,6 +21,8 @@ HEAD_DENIED_CODE = "403"
 """The error code of a denied HEAD request to S3, whose response has no body."""
 IAM_MESSAGE_PATTERN = re.compile(r'not authorized to perform: ([\w-]+:\w+)(?: on resource: "?([^\s"]+))?')
 """The denied action and resource in AWS's message. The action can differ from the call's, as ``iam:PassRole`` does."""
+SERVICE_CONTROL_POLICY_MESSAGE = "service control policy"
+"""The words with which AWS reports that the organization denies a call, regardless of the caller's permissions."""
 RESPONSE_KEY = "EtcdResizeDenial"
 """The key under which the ``Denial`` is added to boto3's error response."""
 PAGE = "docs/reference/permissions.md"
@@ -83,9 +85,14 @@ def format_denial(error: BaseException) -> str:
     response = _get_response(error)
     if not (denial := response.get(RESPONSE_KEY)):
         return ""
+    message, advice = response["Error"]["Message"], f"See {PAGE}"
+    if SERVICE_CONTROL_POLICY_MESSAGE in message:
+        advice = (
+            "Your organization denies it, so no IAM policy can grant it. If the account is locked to one region, add"
+            " --region with that region. Otherwise, show this message to the organization's administrator."
+        )
     return (
-        f"cannot {denial.purpose} without the permission {denial.action}. See {PAGE}\n"
-        f"AWS responded: {response['Error']['Message']}"
+        f"cannot {denial.purpose} without the permission {denial.action}. {advice}\nAWS responded: {message}"
     )
 
 

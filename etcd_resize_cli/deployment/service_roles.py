@@ -311,6 +311,7 @@ def _find_stacks_using_role(account: Account, role: str) -> tuple[list[str], dic
                 if stack.get("RoleARN") == role and not stack.get("ParentId")
             )
         except (BotoCoreError, ClientError) as error:
+            denials.dismiss(error)
             errors_by_region[region] = format_aws_error(error)
     return stacks, errors_by_region
 

@@ -6,19 +6,24 @@ ministack has neither Service Quotas nor the Free Tier API. `control_files.py` d
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from pathlib import Path
 
 from playground.server import limits, parts
-from playground.server.call_log import App, Message, Receive, Send
+from playground.server.call_log import (
+    JSON_CONTENT_TYPE,
+    SIGV4_CREDENTIAL_PATTERN,
+    App,
+    Message,
+    Receive,
+    Send,
+)
 
 Response = tuple[int, dict[str, str], bytes]
 
 GLOBAL_SERVICES = {"freetier", "iam", "route53", "sts"}
 """The services that an account can call regardless of the region to which it is locked."""
-SIGNATURE_SCOPE_PATTERN = re.compile(r"/(?P<region>[a-z0-9-]+)/(?P<service>[a-z0-9-]+)/aws4_request")
 
 
 class AccountLimitsMiddleware:
@@ -36,7 +41,7 @@ class AccountLimitsMiddleware:
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Respond to a request that is denied or that concerns the limits, and pass any other request on."""
         headers = {name.decode(): value.decode("latin-1") for name, value in scope.get("headers", ())}
-        signature = SIGNATURE_SCOPE_PATTERN.search(headers.get("authorization", ""))
+        signature = SIGV4_CREDENTIAL_PATTERN.search(headers.get("authorization", ""))
         if signature and self._is_denied(signature["service"], signature["region"]):
             response = _build_denial(signature["service"], scope, headers, await _read_body(receive))
         elif handler := self._handlers.get(headers.get("x-amz-target", "")):
@@ -71,7 +76,7 @@ class AccountLimitsMiddleware:
 
 
 def _build_response(document: Message) -> Response:
-    return HTTPStatus.OK, {"content-type": "application/x-amz-json-1.1"}, json.dumps(document).encode()
+    return HTTPStatus.OK, {"content-type": JSON_CONTENT_TYPE}, json.dumps(document).encode()
 
 
 def _build_denial(service: str, scope: Message, headers: Mapping[str, str], body: bytes) -> Response:

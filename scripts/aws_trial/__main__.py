@@ -14,6 +14,7 @@ from pathlib import Path
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
+from etcd_resize_cli.cloud.denials import SERVICE_CONTROL_POLICY_MESSAGE
 from etcd_resize_cli.errors import CommandError
 from playground.client import commands
 from playground.client.account import REAL_ACCOUNT_VARIABLES, PlaygroundError
@@ -104,7 +105,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return commands.run_with_error_handling(run)
     except (BotoCoreError, ClientError, CommandError) as error:
         print(error, file=sys.stderr)
-        if "service control policy" in str(error):
+        if SERVICE_CONTROL_POLICY_MESSAGE in str(error):
             print("If the account is locked to one region, set AWS_REGION to that region.", file=sys.stderr)
         return 1
 

@@ -78,7 +78,7 @@ class TrialObservations:
     """The reason why each skipped probe was skipped."""
     commands: list[tuple[str, int]] = field(default_factory=list)
     """The name and the exit status of each subcommand of ``etcd-resize`` that the trial ran."""
-    peak_size: int = MAX_MEMBERS
+    peak_size: int = 0
     """The size to which the cluster grew."""
     restore_key_counts: tuple[int, int, int] | None = None
     """The number of keys at the time of the snapshot, before the restore, and after the restore."""

@@ -15,27 +15,21 @@ from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 
-from etcd_resize.aws import format_aws_error, get_error_code
+from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_code
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.denials import HEAD_DENIED_CODE, SERVICE_CONTROL_POLICY_MESSAGE
 
 ACCEPTED = "accepted"
 PARAMETER_VALUE = "a probe of the trial"
 MEMORY_SIZES_MB = (3008, 10241)
 """Many new accounts refuse the first size. The second one is more than Lambda gives to an ordinary function."""
-FORBIDDEN_CODES = {
-    "403",
-    "AccessDenied",
-    "AccessDeniedException",
-    "OptInRequired",
-    "SubscriptionRequiredException",
-    "UnauthorizedOperation",
-}
+FORBIDDEN_CODES = {*ACCESS_DENIED_CODES, HEAD_DENIED_CODE, "OptInRequired", "SubscriptionRequiredException"}
 """The error codes for a call that a policy or the account's plan forbids."""
 
 
 def is_forbidden(error: Exception) -> bool:
     """Return whether an error shows that the account forbids a call, or a resource of a stack."""
-    return get_error_code(error) in FORBIDDEN_CODES or "service control policy" in str(error)
+    return get_error_code(error) in FORBIDDEN_CODES or SERVICE_CONTROL_POLICY_MESSAGE in str(error)
 
 
 def _call_and_describe_outcome(call: Callable[..., object], **arguments: object) -> str:

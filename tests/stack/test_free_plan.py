@@ -34,7 +34,8 @@ def test_one_member_is_offered_and_grows_after_the_suggested_quota_increase(
     world = new_world(playground, "frugal")
     shell, s3 = DocShell(world, tmp_path / "shell"), playground.client("s3")
     buckets = s3.list_buckets()["Buckets"]
-    one_member, _ = get_suggested_commands(shell, "etcd-resize deploy ClusterName=frugal …")
+    operator = DocShell(world, tmp_path / "operator").use_policy("deploy")
+    one_member, _ = get_suggested_commands(operator, "etcd-resize deploy ClusterName=frugal …")
     assert not playground.get_stack_status("frugal")
     assert s3.list_buckets()["Buckets"] == buckets
     shell.deploy([one_member])
@@ -45,7 +46,7 @@ def test_one_member_is_offered_and_grows_after_the_suggested_quota_increase(
     assert world.has_healthy_voters(3)
 
     replace = "etcd-resize replace frugal-2 InstanceType=t4g.medium"
-    (upgrade_plan,) = get_suggested_commands(shell, replace)
+    (upgrade_plan,) = get_suggested_commands(operator, replace)
     shell.deploy([upgrade_plan, replace])
     assert world.has_healthy_voters(3)
 
