@@ -110,6 +110,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
 
 
+def print_progress(line: str) -> None:
+    """Print a line. If that fails, discard all further output, so that the trial can still clean up.
+
+    In ``make aws-trial | tee log``, Ctrl-C also ends tee, which closes the pipe.
+    """
+    try:
+        print(line, flush=True)
+    except OSError:
+        with Path(os.devnull).open("wb") as sink:
+            for stream in (sys.stdout, sys.stderr):
+                os.dup2(sink.fileno(), stream.fileno())
+
+
 def _run_trial_and_write_report(
     console: Console, folder: Path, vpc_cidr: str, assumptions: Assumptions, *, is_real_aws: bool
 ) -> int:
@@ -117,12 +130,7 @@ def _run_trial_and_write_report(
 
     With ``is_real_aws``, ask for confirmation first.
     """
-    trial = Trial(
-        folder,
-        vpc_cidr,
-        lambda line: console.print(line, markup=False, highlight=False, emoji=False, soft_wrap=True),
-        is_aws=is_real_aws,
-    )
+    trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws)
     # The trial also runs code of the Lambda functions, whose clients do not read AWS_REGION.
     os.environ["AWS_DEFAULT_REGION"] = trial.account.region
     placeholders = {

@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 import re
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +18,7 @@ from unittest import mock
 import pytest
 from botocore import credentials
 
-from etcd_resize.aws import find_instances
+from etcd_resize.aws import apis, find_instances
 from etcd_resize_cli.deployment import quota
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -49,6 +51,7 @@ def run_trial(folder: Path, *options: str) -> int:
     """Run the trial in its own playground, and return its exit status."""
     paths = ["--directory", str(folder / "playground"), "--result", str(folder)]
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    apis._get_lambda_client.cache_clear()  # A cached client would call the playground of an earlier test.
     try:
         with mock.patch.dict(os.environ):
             return main(
@@ -63,6 +66,7 @@ def run_trial(folder: Path, *options: str) -> int:
                 ]
             )
     finally:
+        apis._get_lambda_client.cache_clear()
         for number, handler in handlers.items():
             signal.signal(number, handler)
 
@@ -210,6 +214,14 @@ def test_playground_without_dns_omits_only_the_assumption_about_names() -> None:
     assert with_dns.keys() - without_dns.keys() == {
         "A client that knows only the initial DNS names finds the cluster at the end"
     }
+
+
+def test_a_closed_pipe_does_not_end_the_trial() -> None:
+    program = "from scripts.aws_trial.__main__ import print_progress; print_progress('a'); print('b')"
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "w") as pipe:
+        subprocess.run([sys.executable, "-c", program], cwd=TRIAL_DIR.parents[1], stdout=pipe, check=True)
 
 
 def test_client_fits_into_a_stack_parameter() -> None:
