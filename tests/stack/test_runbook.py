@@ -263,7 +263,7 @@ def test_command_prints_logs_of_functions(playground: Playground, desk: DocShell
     playground.invoke_function("etcd", "Watch/ClusterHealth", {})  # Only a scheduled check logs its report.
     desk.run_commands(["etcd-resize snapshot"])
     assert "etcd-1" in desk.run_commands(PAGE[HEALTH_LOG_SECTION][0])
-    assert "REPORT RequestId" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
+    assert "snapshot of etcd/" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
 
 
 def stop_etcd(machine: Machine) -> None:

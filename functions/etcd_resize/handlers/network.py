@@ -69,7 +69,6 @@ def handler(event: object, context: Any) -> None:
     """
     if event == KEEP_ACTIVE_EVENT:
         return
-    logger.setLevel(logging.INFO)
     response.check_event_origin(
         event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
     )
