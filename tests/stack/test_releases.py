@@ -311,7 +311,7 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
     assert playground.deploy(world.stack, parameters, template=release.template).ok
     with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
         etcd.put("kept", "a")
-    shell = DocShell(world, tmp_path)
+    shell = DocShell(world, tmp_path).use_policy("on-call")
     exercise_command(shell, world, "etcd-resize", "orders", 2)
     revoke_rules(world, "MemberSecurityGroup", "ingress", port=2378)
     assert "has no rule" not in follow_advice(shell, shell.run_commands(["! etcd-resize status"]))
