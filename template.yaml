@@ -492,7 +492,7 @@ Parameters:
     AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62})?
     ConstraintDescription: must be the name of a bucket without s3://, like my-copies
     Description: >-
-      A bucket with Object Lock in another region or account. The stack copies each snapshot there, together with its
+      A bucket with Object Lock in another region or account. The stack copies its regular snapshots there, with its
       parameters and its certificate authority, so that you can create the cluster again for the same clients. If this is
       empty, the stack makes no copies.
   Architecture:
