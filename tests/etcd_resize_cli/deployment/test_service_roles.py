@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
@@ -186,3 +187,10 @@ def test_denied_role_lookup_is_not_reported_as_missing_role(
     changer_with_role = _set_up_changer(monkeypatch, account, _build_stack(CUSTOM_ROLE_ARN))
     assert service_roles.choose_service_role_and_prepare_stack(changer_with_role, {})[0].role == ""
     assert changer_with_role.calls == [], "the stack has a role"
+
+
+def test_deletion_does_not_report_an_unreadable_role_as_absent(monkeypatch: pytest.MonkeyPatch) -> None:
+    account, console = FakeAccount(None, denied=True), Mock()
+    monkeypatch.setattr(service_roles, "find_service_role", account.look_up)
+    assert service_roles.choose_role_argument_for_stack_deletion(account, Mock(options={}), console) == {}
+    assert "Not authorized: iam:GetRole" in console.print.call_args.args[0]
