@@ -125,6 +125,26 @@ def test_added_member_starts_immediately_and_restarts_if_unresponsive(
     assert (instance.data / "member/wal").exists()
 
 
+@pytest.mark.parametrize(("database_kib", "is_restarted"), [(1024, True), (1024**2, False)])
+def test_added_member_gets_more_time_to_serve_if_its_restart_would_be_slow(
+    instance: FakeInstance, database_kib: int, *, is_restarted: bool
+) -> None:
+    """The member begins to serve at the sixth time that the agent reads its log."""
+    (instance.folder / "state").write_text("ready 3.6.17\n")
+    (instance.data / "member/wal").mkdir(parents=True)
+    polls = instance.folder.parent / "polls"
+    instance.stub_command("du", rf"printf '{database_kib}\tdb\n'")
+    instance.stub_command(
+        "journalctl",
+        f"echo >>{polls}; echo applied snapshot; [ $(wc -l <{polls}) -lt 6 ] || echo ready to serve",
+    )
+    instance.calls.write_text("")
+    ended = instance.finished_connections
+    agent.AgentClient().send_command(IDENTITY, agent.build_start_command())
+    wait_until(lambda: instance.finished_connections > ended, "the program has ended")
+    assert ("restart" in instance.calls.read_text()) == is_restarted
+
+
 def test_incoming_data_is_synced_to_disk_continuously(instance: FakeInstance) -> None:
     """Otherwise, etcd flushes all data at the end, which blocks the writes of members that share the disk."""
     (instance.folder / "state").write_text("ready 3.6.17\n")

@@ -6,8 +6,10 @@
 
 POLL_SECONDS=0.05
 MAX_POLLS=200
-# How many polls etcd gets to begin serving after it has applied the cluster's data.
+# How many polls etcd gets to begin serving after it has applied the cluster's data. A large database gets more
+# polls, because etcd has more writes to catch up with, and a needless restart would read all data again.
 POLLS_AFTER_SNAPSHOT=2
+KIB_PER_EXTRA_POLL=200000
 FLUSH_INTERVAL_SECONDS=0.1
 
 # Flush the part of the cluster's data that has arrived, and fail if none is arriving.
@@ -21,9 +23,14 @@ flush_incoming_snapshot() {
     sleep "$FLUSH_INTERVAL_SECONDS"
 }
 
-# Watch etcd's start, and return whether it has applied the cluster's data without beginning to serve.
-is_stuck_after_snapshot() {
-    local polls=0 polls_after_snapshot=0
+# Print the size of the database in KiB, or nothing if it is unknown.
+get_database_kib() {
+    du -k "$DATABASE_FILE" 2>/dev/null | cut -f 1
+}
+
+# Watch etcd's start, and return whether it has applied data that fits into memory, without beginning to serve.
+would_restart_save_time() {
+    local polls=0 polls_after_snapshot=0 database_kib allowed_polls
     while [ $((polls += 1)) -le "$MAX_POLLS" ]; do
         if flush_incoming_snapshot; then
             polls=0
@@ -32,7 +39,12 @@ is_stuck_after_snapshot() {
         # etcd logs "is unequal" until its member is added, so earlier events belong to a former membership.
         case $(find_last_log_event 'is unequal|applied snapshot|ready to serve') in
             ready*) return 1 ;;
-            applied*) [ $((polls_after_snapshot += 1)) -le "$POLLS_AFTER_SNAPSHOT" ] || return 0 ;;
+            applied*)
+                database_fits_in_memory || return 1
+                database_kib=$(get_database_kib)
+                allowed_polls=$((POLLS_AFTER_SNAPSHOT + ${database_kib:-0} / KIB_PER_EXTRA_POLL))
+                [ $((polls_after_snapshot += 1)) -le "$allowed_polls" ] || return 0
+                ;;
         esac
         sleep "$POLL_SECONDS"
     done
@@ -40,7 +52,7 @@ is_stuck_after_snapshot() {
 }
 
 database_fits_in_memory() {
-    ! [ "$(du -k "$DATABASE_FILE" | cut -f 1)" -gt "$(get_memory_kib MemAvailable)" ]
+    ! [ "$(get_database_kib)" -gt "$(get_memory_kib MemAvailable)" ]
 } 2>/dev/null
 
 accept_and_continue
@@ -48,6 +60,6 @@ accept_and_continue
 # etcd 3.6 and 3.7 often respond to nobody for seven seconds after they have received the cluster's data. A restart
 # ends that, and is harmless, because the member does not vote yet. But it reads all data again, which takes longer
 # than seven seconds unless the data is in memory.
-if is_stuck_after_snapshot && database_fits_in_memory; then
+if would_restart_save_time; then
     restart_etcd_without_waiting
 fi
