@@ -52,7 +52,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         for version in upgrade_path
     ]
     path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
-    changer.echo(f"{name}: etcd {path_text}. Each step replaces all members, one at a time.")
+    changer.echo(
+        f"{name}: etcd {path_text}. Each step replaces all members, whose new instances boot together."
+    )
     if warning := releases.describe_untested_version(upgrade_path[-1].lower()):
         changer.echo(f"Warning: {warning}")
     for number, version in enumerate(upgrade_path, 1):
