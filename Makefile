@@ -7,7 +7,7 @@
 #   DEMO=replace                show another operation than a resize: replace, upgrade or adopt
 #   PORT=4567                   the playground's port; by default it finds a free one
 #   WORKERS=4                   the number of processes that run tests in parallel
-#   OPTIONS='--network 127.90'  further options for the demo and the playground
+#   OPTIONS='--network 127.90'  further options for the demo, the playground or a benchmark
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -291,7 +291,7 @@ promises: .venv/stamp ## run make faults on the newest etcd, and write the resul
 
 .PHONY: bench
 bench: tools ## time adding members and restores, compared with plain scripts, and compare sam with etcd-resize; 15 to 25 minutes, on an idle machine
-	@$(PY) -m bench
+	@$(PY) -m bench $(OPTIONS)
 
 .PHONY: bench-page
 bench-page: .venv/stamp ## write the figures of the last make bench into docs/contributing/benchmarks.md

@@ -57,6 +57,7 @@ def find_commands(*words: str) -> list[tuple[str, str]]:
 MAKE_TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
 MAKE_VARIABLES = {
     "ACCOUNT",
+    "OPTIONS",
     "PORT",
     "PYTHON",
     "ETCD_VERSION",
@@ -72,7 +73,7 @@ def test_make_commands_use_existing_targets_and_variables() -> None:
     documented = find_commands("make")
     assert len(documented) > 20
     for page, command in documented:
-        for word in command.split()[1:]:
+        for word in shlex.split(command)[1:]:
             name, is_variable, _ = word.partition("=")
             defined = MAKE_VARIABLES if is_variable else MAKE_TARGETS
             assert name in defined, f"{page}: {command}"
