@@ -40,8 +40,8 @@ would_restart_save_time() {
         case $(find_last_log_event 'is unequal|applied snapshot|ready to serve') in
             ready*) return 1 ;;
             applied*)
-                database_fits_in_memory || return 1
                 database_kib=$(get_database_kib)
+                fits_in_memory "$database_kib" || return 1
                 allowed_polls=$((POLLS_AFTER_SNAPSHOT + ${database_kib:-0} / KIB_PER_EXTRA_POLL))
                 [ $((polls_after_snapshot += 1)) -le "$allowed_polls" ] || return 0
                 ;;
@@ -51,8 +51,9 @@ would_restart_save_time() {
     [ "$polls_after_snapshot" -gt 0 ]
 }
 
-database_fits_in_memory() {
-    ! [ "$(get_database_kib)" -gt "$(get_memory_kib MemAvailable)" ]
+# Return whether this many KiB fit into the available memory.
+fits_in_memory() {
+    ! [ "$1" -gt "$(get_memory_kib MemAvailable)" ]
 } 2>/dev/null
 
 accept_and_continue
