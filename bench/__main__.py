@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import platform
 import shutil
 import sys
 import time
@@ -17,6 +15,7 @@ from typing import Any
 from rich.console import Console
 
 from bench.commands import measure_resize_commands
+from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
 from bench.page import render_tables
 from bench.restore import measure_restores
 from bench.results import (
@@ -30,6 +29,7 @@ from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools
 
+STEAL_WARNING_PERCENT = 10
 RESIZE_LINE = "round {round}, {way}: {seconds:.1f} s, CPU time {processor_seconds:.1f} s"
 RESTORE_LINE = "restore of {megabytes} MB, round {round}, {way}: {seconds:.1f} s"
 GROWTH_LINE = "{megabytes} MB, round {round}, {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
@@ -43,16 +43,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     """Measure the resize commands, the growth of clusters and restores. Write the result file, and print it.
 
-    The working directory is deleted before and after the run. Return 0 if every performance goal is reached, and 1
+    The working folder is deleted before and after the run. Return 0 if every performance goal is reached, and 1
     otherwise.
     """
     echo = make_progress_printer(console)
-    shutil.rmtree(options.directory, ignore_errors=True)
+    folder = create_working_folder(options.directory)
     growths: list[dict[str, Any]] = []
     resizes: list[dict[str, Any]] = []
     restores: list[dict[str, Any]] = []
     echo("building the stack")
-    with Playground(options.directory / "aws", network=options.network, port=options.port) as playground:
+    with Playground(folder / "aws", network=options.network, port=options.port) as playground:
         save_result = partial(
             write_result, options.result, playground.default_etcd_version, growths, resizes, restores
         )
@@ -62,18 +62,18 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(RESIZE_LINE.format(**resize))
         if options.rounds or options.restores:
             playground.package()
-        for restore in measure_restores(playground, options.directory, dict(options.restores), echo):
+        for restore in measure_restores(playground, folder, dict(options.restores), echo):
             restores.append(restore)
             echo(RESTORE_LINE.format(**restore))
             if restore["way"] == STACK_METHOD:  # The round is complete. A later failure must not lose it.
                 save_result()
         for growth in measure_cluster_growths(
-            playground, options.directory, dict(options.rounds), options.releases, echo
+            playground, folder, dict(options.rounds), options.releases, echo
         ):
             growths.append(growth)
             echo(GROWTH_LINE.format(**growth))
         output = save_result()
-    shutil.rmtree(options.directory)
+    shutil.rmtree(folder)
     for table in render_tables(output).values():
         console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     echo(f"written: {options.result}")
@@ -102,23 +102,21 @@ def write_result(
 
 
 def make_progress_printer(console: Console) -> Callable[[str], None]:
-    """Return a function that prints a line, prefixed with the seconds that have elapsed since this call."""
-    started_at = time.monotonic()
+    """Return a function that prints a line, prefixed with the seconds that have elapsed since this call.
+
+    If much CPU time was stolen since the previous line, a warning follows, because that distorts the measurement.
+    """
+    started_at, cpu_times = time.monotonic(), read_cpu_times()
 
     def print_progress(line: str) -> None:
+        nonlocal cpu_times
+        earlier, cpu_times = cpu_times, read_cpu_times()
+        if (percent := cpu_times.compute_steal_percent(earlier)) >= STEAL_WARNING_PERCENT:
+            line += f"\n        warning: the hypervisor withheld {percent}% of the CPU time during this step"
         seconds = time.monotonic() - started_at
         console.print(f"{seconds:4.0f} s  {line}", highlight=False, soft_wrap=True, markup=False)
 
     return print_progress
-
-
-def describe_host_hardware() -> str:
-    """Return a description of this machine's cores, CPU model and memory."""
-    cpu_info = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
-    models = (line.partition(": ")[2] for line in cpu_info if line.startswith("model name"))
-    gibibytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 1024**3
-    model = next(models, platform.machine())
-    return f"{len(os.sched_getaffinity(0))} cores of {model} with {gibibytes:.0f} GiB of memory"
 
 
 def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -159,7 +157,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         metavar="ROUNDS",
         help="how often sam deploy and etcd-resize resize each change a cluster from 1 to 2 members and back",
     )
-    parser.add_argument("--directory", type=Path, default=build_dir / "run", help="the working directory")
+    add_directory_option(parser, build_dir / "run")
     parser.add_argument("--network", default="127.76", help="first two octets of the members' addresses")
     parser.add_argument("--port", type=int, default=4576, help="the playground's port")
     parser.add_argument(

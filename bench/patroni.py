@@ -11,7 +11,6 @@ import argparse
 import json
 import os
 import secrets
-import shutil
 import subprocess
 import sys
 import time
@@ -27,7 +26,8 @@ from typing import IO, Any, TypeAlias
 import yaml
 from rich.console import Console
 
-from bench.__main__ import describe_host_hardware, make_progress_printer
+from bench.__main__ import make_progress_printer
+from bench.host import add_directory_option, create_working_folder, describe_host_hardware
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -55,7 +55,7 @@ PRODUCTION_PARAMETERS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
 SINGLE_MEMBER_CHANGES = ("nothing", "1 → 3 members")
 """The changes that start with one etcd member.
 
-Before the other changes, Patroni is restarted, so that a third of its clusters connect to each member first.
+Before the other changes, Patroni is restarted, so that its nodes connect to all three members.
 """
 NO_QUORUM_CHANGE = "no quorum"
 """The change that is expected to demote primaries, which proves that demotions are counted."""
@@ -357,15 +357,15 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     Return 1 if any PostgreSQL primary was demoted, and 0 otherwise.
     """
     echo = make_progress_printer(console)
-    shutil.rmtree(options.directory, ignore_errors=True)
+    folder = create_working_folder(options.directory)
     phases = list[PhaseResult]()
     with ExitStack() as cleanup:
-        playground = cleanup.enter_context(Playground(options.directory / "aws", port=options.port))
+        playground = cleanup.enter_context(Playground(folder / "aws", port=options.port))
         if not playground.in_vpc_prefix:
             raise PlaygroundError("Patroni must resolve the VPC's DNS names, which needs root.")
         playground.build()
         playground.package()
-        scenario = Scenario(playground, options.directory)
+        scenario = Scenario(playground, folder)
         echo("etcd is running")
         clusters = [f"db-{number}" for number in range(options.clusters)]
         databases = [f"real-{number}" for number in range(options.databases)]
@@ -375,7 +375,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             login = "".join(f"  {key}: {value}\n" for key, value in logins.get(name, {}).items())
             address = f"{playground.network}.249.{number}"
             settings = Settings(name, scenario.etcd3_yaml + login, in_vpc=playground.in_vpc_prefix)
-            nodes.append(Primary(settings, options.directory / name, address))
+            nodes.append(Primary(settings, folder / name, address))
             cleanup.callback(nodes[-1].tear_down)
             nodes[-1].start()
         dynamic = {**PATRONI_INTERVALS, "failsafe_mode": options.failsafe}
@@ -392,7 +392,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
                 for number, name in enumerate(clusters)
             }
             load = PatroniLoad(
-                playground.in_vpc_prefix, options.directory, {"dynamic": dynamic, "etcd3": etcd3}, clusters
+                playground.in_vpc_prefix, folder, {"dynamic": dynamic, "etcd3": etcd3}, clusters
             )
             cleanup.callback(load.stop)
             if not load.wait_for_lock_renewals(START_TIMEOUT_SECONDS):
@@ -444,7 +444,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--failsafe", action="store_true", help="turn on Patroni's failsafe_mode")
     parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     build_dir = tools.ROOT / "build/bench"
-    parser.add_argument("--directory", type=Path, default=build_dir / "patroni", help="the working directory")
+    add_directory_option(parser, build_dir / "patroni")
     return parser.parse_args(arguments)
 
 

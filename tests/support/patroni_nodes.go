@@ -144,7 +144,8 @@ func (c *client) dial(ctx context.Context, network, address string) (net.Conn, e
 	addresses := c.addresses[host]
 	c.mutex.Unlock()
 	if addresses == nil {
-		if addresses, err = net.DefaultResolver.LookupIP(ctx, "ip4", host); err != nil {
+		// A shared resolver would merge concurrent lookups, and so send many nodes to the same address.
+		if addresses, err = new(net.Resolver).LookupIP(ctx, "ip4", host); err != nil {
 			return nil, err
 		}
 		c.mutex.Lock()
