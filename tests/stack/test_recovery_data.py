@@ -135,7 +135,8 @@ def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
         assert find_lost_writes(connections, world.endpoints, KeySequence("all"), discarded_writes) == []
 
 
-@pytest.mark.parametrize("newest", [pytest.param("snapshot", marks=pytest.mark.long), "member"])
+@pytest.mark.long
+@pytest.mark.parametrize("newest", ["snapshot", "member"])
 def test_repair_uses_the_newest_data_and_revokes_its_locks(
     newest: str, playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
 ) -> None:

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from playground.client.local import Playground
 from playground.load.world import World
 
-pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def terminate_member(world: World, number: int) -> None:

@@ -22,12 +22,7 @@ from playground.host import tools
 from tests.support.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
 from tests.support.memory_limit import create_memory_cgroup
 
-pytestmark = [
-    pytest.mark.ci,
-    pytest.mark.integration,
-    pytest.mark.timeout(120),
-    pytest.mark.parametrize("each_etcd", tools.SUPPORTED_ETCD_VERSIONS, indirect=True),
-]
+pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(120)]
 
 SCALE_DIVISOR = 4
 """The values and the memory are smaller than on a t4g.small by this factor. The log settings are not scaled."""

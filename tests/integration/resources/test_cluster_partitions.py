@@ -312,7 +312,7 @@ def test_healing_does_not_restart_a_leader_that_only_the_function_cannot_reach(
     assert apart.wait_for_leader() == leader
 
 
-@pytest.mark.parametrize("fault", ["deafen", "silence"])
+@pytest.mark.parametrize("fault", ["deafen", pytest.param("silence", marks=pytest.mark.long)])
 def test_one_way_packet_loss_blocks_a_resize_until_it_ends(apart: NamespacedStack, fault: str) -> None:
     apart.health_timeout = 2.0
     leader = apart.wait_for_leader()
