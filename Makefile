@@ -314,9 +314,9 @@ bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot 
 	@$(PY) -m bench.prefix_restore $(OPTIONS)
 
 .PHONY: bench-patroni
-bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 10 minutes, on a quiet machine (root)
+bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 15 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going etcd-versions
-	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %)
+	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %) $(OPTIONS)
 
 .PHONY: up
 up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container, ACCOUNT=new

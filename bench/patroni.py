@@ -36,7 +36,7 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from scripts.tools.etcd import run_go_build
-from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER
+from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
 from tests.support.patroni import Primary, Settings
 
 Record: TypeAlias = Mapping[str, Any]
@@ -272,14 +272,16 @@ class Scenario:
         self.invoke_maintenance("enable-auth")
         return {cluster: logins.get(cluster, logins["shared"]) for cluster in clusters}
 
-    def build_etcd3_settings(self, cluster: int, members: int) -> dict[str, Any]:
+    def build_etcd3_settings(self, cluster: int, members: int, *, domain_first: bool) -> dict[str, Any]:
         """Return the ``etcd3`` section of Patroni's configuration for the Patroni cluster with this number.
 
-        The members' names are rotated, so that the Patroni clusters move to different members after a failure.
+        The members' names are rotated, as the manual recommends for hundreds of clients. With ``domain_first``, the
+        name of the whole cluster precedes them.
         """
         configuration: dict[str, Any] = yaml.safe_load(self.etcd3_yaml)["etcd3"]
-        (domain, *hosts), first = configuration["hosts"], cluster % members
-        return {**configuration, "hosts": [domain, *hosts[first:], *hosts[:first]]}
+        domain = configuration["hosts"][:1] if domain_first else []
+        hosts, first = yaml.safe_load(HOSTS_FOR_MANY_NODES)["etcd3"]["hosts"], cluster % members
+        return {**configuration, "hosts": [*domain, *hosts[first:], *hosts[:first]]}
 
     def ensure_minimum_size(self, members: int) -> None:
         """Resize the etcd cluster if it has fewer than ``members`` members."""
@@ -388,7 +390,10 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
                 continue
             scenario.ensure_minimum_size(members)
             etcd3 = {
-                name: {**scenario.build_etcd3_settings(number, members), **logins.get(name, {})}
+                name: {
+                    **scenario.build_etcd3_settings(number, members, domain_first=options.domain_first),
+                    **logins.get(name, {}),
+                }
                 for number, name in enumerate(clusters)
             }
             load = PatroniLoad(
@@ -442,6 +447,11 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--users", action="store_true", help="turn on etcd's authentication")
     parser.add_argument("--failsafe", action="store_true", help="turn on Patroni's failsafe_mode")
+    parser.add_argument(
+        "--domain-first",
+        action="store_true",
+        help="put etcd.internal first in Patroni's hosts, as for few nodes",
+    )
     parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     build_dir = tools.ROOT / "build/bench"
     add_directory_option(parser, build_dir / "patroni")

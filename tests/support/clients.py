@@ -22,6 +22,7 @@ from tests.support.doc_pages import read_code_samples, read_command_blocks
 
 (ETCDCTL,) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
 BY_NAME, BY_SRV, RECOMMENDED = read_code_samples("docs/guides/clients.md", "yaml")
+(HOSTS_FOR_MANY_NODES,) = read_code_samples("docs/guides/patroni.md", "yaml")
 (GO,) = read_code_samples("docs/guides/clients.md", "go")
 (PYTHON,) = read_code_samples("docs/guides/clients.md", "python")
 DOCUMENTED_BUNDLE_FOLDER = "/etc/etcd-client"
