@@ -150,7 +150,11 @@ def check_join(instance: Instance) -> None:
     instance.cut_power_after("the join")
     cluster.add_learner()
     cluster.send_command(agent.build_start_command())
-    cluster.promote()
+    try:
+        cluster.promote()
+    except AssertionError as error:  # The journal is lost with the machine's disk.
+        error.add_note(instance.machine.run("journalctl", "--unit=etcd*", "--lines=80", "--output=cat"))
+        raise
     instance.run_etcdctl("put key value")
     instance.cut_power_after("the first start")
     cluster.wait_for_healthy_voters()

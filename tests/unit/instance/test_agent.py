@@ -145,6 +145,18 @@ def test_added_member_gets_more_time_to_serve_if_its_restart_would_be_slow(
     assert ("restart" in instance.calls.read_text()) == is_restarted
 
 
+def test_start_command_records_the_data_of_an_etcd_that_it_has_interrupted(instance: FakeInstance) -> None:
+    """The user etcd cannot write the record, and its etcd does not start with data that is not recorded."""
+    (instance.folder / "state").write_text("ready 3.6.17\n")
+    # etcd creates its log just before the restart reaches it.
+    instance.stub_command("systemctl", f'[ "$1" != restart ] || mkdir -p {instance.data}/member/wal')
+    instance.stub_command("journalctl", "echo applied snapshot")
+    ended = instance.finished_connections
+    agent.AgentClient().send_command(IDENTITY, agent.build_start_command())
+    wait_until((instance.folder / "joined").exists, "the data is recorded", 10)
+    wait_until(lambda: instance.finished_connections > ended, "the program has ended")
+
+
 def test_incoming_data_is_synced_to_disk_continuously(instance: FakeInstance) -> None:
     """Otherwise, etcd flushes all data at the end, which blocks the writes of members that share the disk."""
     (instance.folder / "state").write_text("ready 3.6.17\n")

@@ -28,10 +28,16 @@ get_database_kib() {
     du -k "$DATABASE_FILE" 2>/dev/null | cut -f 1
 }
 
+# Record that etcd has data. Until root has done that, an etcd whose first start was interrupted cannot start again.
+mark_new_data() {
+    [ ! -e "$WAL_DIR" ] || [ -e "$JOINED_FILE" ] || sh ./data.sh mark
+}
+
 # Watch etcd's start, and return whether it has applied data that fits into memory, without beginning to serve.
 would_restart_save_time() {
     local polls=0 polls_after_snapshot=0 database_kib allowed_polls
     while [ $((polls += 1)) -le "$MAX_POLLS" ]; do
+        mark_new_data
         if flush_incoming_snapshot; then
             polls=0
             continue
