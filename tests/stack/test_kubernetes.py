@@ -254,6 +254,12 @@ def cluster(
 
 
 @pytest.mark.ci
+def test_kubernetes_and_short_leases_lose_nothing_in_a_resize(cluster: KubernetesStack) -> None:
+    cluster.create(own_disks=True)
+    cluster.run_changes("resize 5", "resize 3")
+
+
+@pytest.mark.long
 def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: KubernetesStack) -> None:
     cluster.create(own_disks=True)
     cluster.run_changes("resize 5", "resize 3")

@@ -25,7 +25,7 @@ from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
@@ -35,14 +35,7 @@ LOCK_KEY, SUBNET_KEY = b"k/locks/leader", b"k/subnets/10.1"
 LEASE_SUMMARY_MESSAGE = "Leases: 1 are revoked with their keys, 1 stay."
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(
-            version, marks=pytest.mark.ci if version == tools.DEFAULT_ETCD_VERSION else pytest.mark.long
-        )
-        for version in (images.BOOKWORM.etcd_version, *tools.SUPPORTED_ETCD_VERSIONS)
-    ]
-)
+@pytest.fixture(params=[images.BOOKWORM.etcd_version, *tools.SUPPORTED_ETCD_VERSIONS])
 def etcd_of(request: pytest.FixtureRequest, playground: Playground) -> dict[str, str]:
     """Return the stack parameters that select each etcd version."""
     if request.param not in playground.etcd_binaries:
@@ -135,7 +128,6 @@ def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
         assert find_lost_writes(connections, world.endpoints, KeySequence("all"), discarded_writes) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("newest", ["snapshot", "member"])
 def test_repair_uses_the_newest_data_and_revokes_its_locks(
     newest: str, playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
@@ -169,7 +161,6 @@ def test_repair_uses_the_newest_data_and_revokes_its_locks(
     assert read_test_keys(world) == {SUBNET_KEY, *([b"keen"] if newest == "snapshot" else [])}
 
 
-@pytest.mark.long
 def test_new_stack_starts_without_the_locks_of_its_snapshot(
     playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
 ) -> None:
@@ -195,7 +186,6 @@ def test_new_stack_starts_without_the_locks_of_its_snapshot(
     assert read_test_keys(other) == set()
 
 
-@pytest.mark.long
 def test_refused_commands_change_nothing(playground: Playground, new_world: NewWorld, tmp_path: Path) -> None:
     world = new_world(playground, "refuses")
     world.resize(2)

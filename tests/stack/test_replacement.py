@@ -32,7 +32,7 @@ REPLACE_COMMANDS, REPLACE_ALL_COMMANDS = PAGE["Replacing members"]
 )
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
