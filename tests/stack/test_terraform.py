@@ -81,8 +81,9 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
         yield running
 
 
+@pytest.mark.parametrize("changes", ["resizes", pytest.param("upgrades", marks=pytest.mark.long)])
 def test_terraform_creates_changes_imports_and_deletes_a_cluster(
-    playground: Playground, tmp_path: Path
+    playground: Playground, tmp_path: Path, changes: str
 ) -> None:
     newer = tools.SUPPORTED_ETCD_VERSIONS[-1]
     require_etcd(newer)
@@ -116,7 +117,8 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
             first.run(APPLY_COMMAND)
             assert world.has_healthy_voters(size)
     change_with_cli_and_import(world, first, second := TerraformConfiguration(world, tmp_path / "second"))
-    replace_upgrade_and_change_release(world, second, newer)
+    if changes == "upgrades":
+        replace_upgrade_and_change_release(world, second, newer)
     destroy_and_verify(world, second)
 
 
