@@ -77,7 +77,7 @@ def test_template_requires_the_revision_of_the_role() -> None:
 
 
 @pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
-def test_each_release_accepts_its_own_role_and_no_role_of_an_earlier_release(archive: Path) -> None:
+def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_revision(archive: Path) -> None:
     revisions = {
         path: int(match[1])
         for path in files.list_release_archives()
@@ -89,7 +89,8 @@ def test_each_release_accepts_its_own_role_and_no_role_of_an_earlier_release(arc
         files.load_template(files.read_archive_files(archive), "template.yaml")
     )
     assert required <= revisions.get(archive, 0)
-    assert all(earlier < required for earlier in revisions.values() if earlier < revisions.get(archive, 0))
+    needed = max({*range(revisions.get(archive, 0) + 1)} - service_role.OPTIONAL_REVISIONS)
+    assert all(earlier < required for earlier in revisions.values() if earlier < needed)
 
 
 @pytest.mark.parametrize(
