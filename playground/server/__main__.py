@@ -54,6 +54,7 @@ from playground.server.lambda_faults import LambdaFaultMiddleware
 from playground.server.large_responses import LargeResponseMiddleware
 from playground.server.resolver import Resolver
 from playground.server.security_groups import TrafficFilter
+from playground.server.slow_dns import Propagation
 
 MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
 
@@ -72,18 +73,19 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     cleanup = ExitStack()
     # If the variable is unset, ministack deletes it after each transform, while concurrent transforms need it.
     os.environ.setdefault("AWS_DEFAULT_REGION", parts.get_region())
+    control_dir = directory / "control"
+    propagation = Propagation(control_dir)
     machine_factory, extra_hosts, traffic_filter = cleanup.enter_context(
-        SETUP_BY_MACHINE_KIND[kind](directory, network, source, named_sources)
+        SETUP_BY_MACHINE_KIND[kind](directory, network, source, named_sources, propagation)
     )
     journal = Journal(directory / "journal.jsonl")
-    control_dir = directory / "control"
     machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
     speedups.install_speedups()
     hooks.install_engine(Engine(journal))
     hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
     if traffic_filter:
         traffic_filter.install()
-    hooks.install_hosted_zones()
+    hooks.install_hosted_zones(propagation)
     hooks.reject_functions_in_unsupported_zones(control_dir)
     lambda_quotas.install_quotas(control_dir)
     hooks.install_public_ami_ssm_parameters(control_dir / "images.json")
@@ -127,7 +129,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
 
 @contextmanager
 def _set_up_process_machines(
-    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
+    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path], propagation: Propagation
 ) -> Iterator[MachineSetup]:
     """Start the VPC's name server, and yield a factory for machines that run etcd as a local process."""
     certificate, _ = resolve_tls_material()
@@ -139,14 +141,14 @@ def _set_up_process_machines(
         return ProcessMachine(folder, launch, find_etcd=find_etcd, ca_certificate=Path(certificate))
 
     _start_name_server_and_route_lambda_dns(
-        directory, f"{network}.0.2", Resolver({}, directory / "control").start
+        directory, f"{network}.0.2", Resolver({}, directory / "control", propagation).start
     )
     yield MachineSetup(create_machine)
 
 
 @contextmanager
 def _set_up_container_machines(
-    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
+    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path], propagation: Propagation
 ) -> Iterator[MachineSetup]:
     """Set up the network for container machines, and yield a factory that creates such machines.
 
@@ -157,7 +159,9 @@ def _set_up_container_machines(
         archives.start_download_server(
             machine_network.create_listening_socket(archives.HTTPS_PORT), named_sources, certificate, key
         )
-        resolver = Resolver({archives.GITHUB_HOST: machine_network.internet_address}, directory / "control")
+        resolver = Resolver(
+            {archives.GITHUB_HOST: machine_network.internet_address}, directory / "control", propagation
+        )
         _start_name_server_and_route_lambda_dns(
             directory,
             machine_network.bridge_address,

@@ -32,6 +32,8 @@ The following files apply to the whole account:
     launch-fails        Each line names a nested stack, such as `Member2`, whose new instance terminates at launch.
     image-sizes         Each line has an image ID, and the minimum size of its root volume in GiB. The default is 8.
     company-dns         If the file has any line, the VPC uses custom name servers that resolve no private zone.
+    slow-dns            How many seconds a change in Route 53 is pending. While the file exists, the VPC's resolver also
+                        caches records and misses. See `slow_dns.py`.
     alarms              If the file has a line, CloudWatch evaluates its alarms. The line can give the number of
                         seconds by which CloudWatch's clock is ahead.
     throttle            Each line names a function. Its next invocation is rejected with status 429, and the line is

@@ -30,6 +30,7 @@ from playground.server import (
 )
 from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_security_group
 from playground.server.engine import Engine, store_template_and_parameters
+from playground.server.slow_dns import Propagation
 from playground.server.stack import Record
 
 MAX_LONG_POLL_SECONDS = 25.0
@@ -490,9 +491,10 @@ def install_ec2(ec2: Ec2, control_dir: Path) -> None:
     )
 
 
-def install_hosted_zones() -> None:
+def install_hosted_zones(propagation: Propagation) -> None:
     """Add support for Route 53 private hosted zones to CloudFormation."""
-    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_handlers_and_patch_route53_throttling())
+    zones.patch_route53_api(propagation)
+    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_handlers(propagation))
     parts.provisioners._REPLACING_PROPERTIES.update(zones.REPLACING_PROPERTIES)
 
 

@@ -9,6 +9,7 @@ import socketserver
 import struct
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import dns.exception
@@ -19,6 +20,7 @@ import dns.rdatatype
 import dns.rrset
 
 from playground.server import limits, zones
+from playground.server.slow_dns import Answer, AnswerCache, Propagation
 
 DNS_PORT = 53
 MAX_UDP_RESPONSE_BYTES = 512
@@ -30,8 +32,9 @@ MAX_TCP_RESPONSE_BYTES = 65_535
 class Resolver:
     """A DNS server for the private hosted zones. `addresses` maps additional names to their IP addresses."""
 
-    def __init__(self, addresses: Mapping[str, str], control_dir: Path) -> None:
+    def __init__(self, addresses: Mapping[str, str], control_dir: Path, propagation: Propagation) -> None:
         self._control_dir = control_dir
+        self._cache = AnswerCache(partial(zones.look_up, propagation), control_dir)
         self._addresses = {f"{name}.": address for name, address in addresses.items()}
 
     def start(self, address: str) -> None:
@@ -74,43 +77,41 @@ class Resolver:
             return b""
         for question in query.question:
             name, record_type = question.name.to_text().lower(), dns.rdatatype.to_text(question.rdtype)
-            result = self._look_up_records(name, record_type)
-            if result is None:
+            answer = self._look_up(name, record_type)
+            if answer is None:
                 response.set_rcode(dns.rcode.REFUSED)
-                continue
-            records, name_exists = result
-            if records:
-                response.answer.append(_build_rrset(question, records))
-            elif not name_exists:
+            elif answer.values:
+                response.answer.append(_build_rrset(question, answer))
+            elif not answer.name_exists:
                 response.set_rcode(dns.rcode.NXDOMAIN)
         size_limit = (query.payload or MAX_UDP_RESPONSE_BYTES) if is_udp else MAX_TCP_RESPONSE_BYTES
         return response.to_wire(max_size=size_limit, prefer_truncation=True)
 
-    def _look_up_records(self, name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
-        """Return the DNS records of a name as pairs of TTL and value, and whether the name exists.
+    def _look_up(self, name: str, record_type: str) -> Answer | None:
+        """Look up a name among the additional names and in the private hosted zones.
 
         Return None if this server is not responsible for the name. While a test simulates custom name servers with
         the file `company-dns`, all names in private zones are reported as missing.
         """
         if name in self._addresses:
-            return ([(60, self._addresses[name])] if record_type == "A" else []), True
-        result = zones.look_up(name, record_type)
-        return (
-            ([], False) if result and limits.read_control_lines(self._control_dir, "company-dns") else result
-        )
+            return Answer((self._addresses[name],) if record_type == "A" else (), ttl_seconds=60)
+        answer = self._cache.look_up(name, record_type)
+        if answer and limits.read_control_lines(self._control_dir, "company-dns"):
+            return Answer((), ttl_seconds=0, name_exists=False)
+        return answer
 
 
-def _build_rrset(question: dns.rrset.RRset, records: list[tuple[int, str]]) -> dns.rrset.RRset:
+def _build_rrset(question: dns.rrset.RRset, answer: Answer) -> dns.rrset.RRset:
     """Build the record set for a response.
 
     As in Route 53, every name in a value is treated as fully qualified, with or without a trailing dot.
     """
     return dns.rrset.from_text_list(
         question.name,
-        records[0][0],
+        answer.ttl_seconds,
         question.rdclass,
         question.rdtype,
-        [value for _, value in records],
+        [*answer.values],
         origin=dns.name.root,
         relativize=False,
     )

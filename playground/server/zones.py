@@ -9,9 +9,11 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from playground.server import parts
+from playground.server.slow_dns import Answer, Propagation
 from playground.server.stack import Record
 
 route53, ec2 = parts.route53, parts.ec2
@@ -34,19 +36,37 @@ _busy_until: dict[str, float] = {}
 """The time at which Route 53 finishes the latest change, by zone ID."""
 
 
-def build_handlers_and_patch_route53_throttling() -> dict[str, Record]:
-    """Return the CloudFormation handlers for hosted zones and record set groups, keyed by resource type.
+def patch_route53_api(propagation: Propagation) -> None:
+    """Make Route 53 reject a change while the zone is busy, and report a change as pending until it is served."""
+    change_records, new_change, get_change = (
+        route53._change_resource_record_sets,
+        route53._new_change,
+        route53._get_change,
+    )
 
-    This function also patches the Route 53 API to reject a change while the zone is busy with another change.
-    """
-    change = route53._change_resource_record_sets
-
-    def change_unless_busy(zone: str, body: bytes) -> Any:
+    def change_records_unless_busy(zone: str, body: bytes) -> Any:
         if _is_zone_busy_else_mark_busy(zone):
             return route53._error_response("PriorRequestNotComplete", BUSY_MESSAGE)
-        return change(zone, body)
+        propagation.begin_change(zone, route53._records.get(zone, []))
+        return change_records(zone, body)
 
-    route53._change_resource_record_sets = change_unless_busy
+    def new_change_with_deadline(comment: str = "") -> Record:
+        change: Record = new_change(comment)
+        change["deadline"] = propagation.compute_deadline()
+        return change
+
+    def get_change_with_status(change_id: str) -> Any:
+        if change := route53._changes.get(change_id):
+            change["status"] = "PENDING" if propagation.is_pending(change["deadline"]) else "INSYNC"
+        return get_change(change_id)
+
+    route53._change_resource_record_sets = change_records_unless_busy
+    route53._new_change = new_change_with_deadline
+    route53._get_change = get_change_with_status
+
+
+def build_handlers(propagation: Propagation) -> dict[str, Record]:
+    """Return the CloudFormation handlers for hosted zones and record set groups, keyed by resource type."""
     return {
         "AWS::Route53::HostedZone": {
             **parts.provisioners._RESOURCE_HANDLERS["AWS::Route53::HostedZone"],
@@ -56,9 +76,9 @@ def build_handlers_and_patch_route53_throttling() -> dict[str, Record]:
             "update_with_logical_id": False,
         },
         "AWS::Route53::RecordSetGroup": {
-            "create": create_record_set_group,
-            "update": update_record_set_group,
-            "delete": delete_record_set_group,
+            "create": partial(create_record_set_group, propagation),
+            "update": partial(update_record_set_group, propagation),
+            "delete": partial(delete_record_set_group, propagation),
         },
     }
 
@@ -101,32 +121,38 @@ def delete_zone(physical: str, _properties: Record) -> None:
     parts.provisioners._r53_hosted_zone_delete(physical, {})
 
 
-def create_record_set_group(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
+def create_record_set_group(
+    propagation: Propagation, logical: str, properties: Record, stack: str
+) -> tuple[str, Record]:
     """Create the records of a RecordSetGroup in one change."""
-    _change_record_sets(properties["HostedZoneId"], [], _build_record_sets(properties))
+    _change_record_sets(propagation, properties["HostedZoneId"], [], _build_record_sets(properties))
     return f"{stack}-{logical}-{parts.new_uuid()[:8]}", {}
 
 
 def update_record_set_group(
-    physical: str, old: Record, properties: Record, _stack: str
+    propagation: Propagation, physical: str, old: Record, properties: Record, _stack: str
 ) -> tuple[str, Record]:
     """Replace the records of a RecordSetGroup in one change."""
-    _change_record_sets(properties["HostedZoneId"], _build_record_sets(old), _build_record_sets(properties))
+    _change_record_sets(
+        propagation, properties["HostedZoneId"], _build_record_sets(old), _build_record_sets(properties)
+    )
     return physical, {}
 
 
-def delete_record_set_group(_physical_id: str, properties: Record) -> None:
+def delete_record_set_group(propagation: Propagation, _physical_id: str, properties: Record) -> None:
     """Delete the records of a RecordSetGroup, if their zone still exists."""
     if properties["HostedZoneId"] in route53._zones:
-        _change_record_sets(properties["HostedZoneId"], _build_record_sets(properties), [])
+        _change_record_sets(propagation, properties["HostedZoneId"], _build_record_sets(properties), [])
 
 
 def _build_record_sets(properties: Record) -> list[Record]:
     return [parts.provisioners._r53_record_set_build_rs(record) for record in properties["RecordSets"]]
 
 
-def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: Iterable[Record]) -> None:
-    """Replace the old records with the new ones atomically, as ChangeResourceRecordSets does.
+def _change_record_sets(
+    propagation: Propagation, zone: str, old_records: Iterable[Record], new_records: Iterable[Record]
+) -> None:
+    """Replace the old records with the new ones atomically, and wait until the change is in sync.
 
     If Route 53 would reject any part of the change, raise ValueError and change nothing.
     """
@@ -147,8 +173,11 @@ def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: I
             if problem := _find_record_rejection_reason(record, records, apex):
                 raise ValueError(f"[{problem}] (InvalidChangeBatch)")
             records.append(record)
+        in_sync_at = propagation.begin_change(zone, route53._records[zone])
         route53._records[zone] = records
     time.sleep(CHANGE_DURATION_SECONDS)
+    while propagation.is_pending(in_sync_at):
+        time.sleep(CHANGE_DURATION_SECONDS)
 
 
 def _is_zone_busy_else_mark_busy(zone: str) -> bool:
@@ -199,29 +228,42 @@ def _find_record_rejection_reason(new_record: Record, records: list[Record], ape
 # ---- DNS ----
 
 
-def look_up(name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
-    """Look up a DNS name in the private hosted zones, and return its records and whether the name exists.
+def look_up(propagation: Propagation, name: str, record_type: str) -> Answer | None:
+    """Look up a DNS name in the private hosted zones, without their pending changes.
 
-    Each record is a pair of a TTL in seconds and a value. At most eight records are returned, in random order.
+    The answer has at most eight values, which are chosen at random.
     Return None if no zone contains the name. A private zone works only in a VPC that has both DNS attributes
     enabled (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
     """
-    matching = [(apex, records) for apex, records in _zones() if f".{name}".endswith(f".{apex}")]
+    matching = [(apex, records) for apex, records in _zones(propagation) if f".{name}".endswith(f".{apex}")]
     if not matching:
         return None
     longest = max(len(apex) for apex, _ in matching)  # Only the most specific zone answers.
     zones = [records for apex, records in matching if len(apex) == longest]
     name_records = [record for records in zones for record in records if record["Name"] == name]
-    answers = [
-        (int(record["TTL"]), value)
-        for record in name_records
-        if record["Type"] == record_type
-        for value in record["ResourceRecords"]
-    ]
-    return random.sample(answers, min(len(answers), MAX_MULTIVALUE_ANSWERS)), bool(name_records)
+    matches = [record for record in name_records if record["Type"] == record_type]
+    if not matches:
+        return Answer((), _get_negative_ttl(zones[0]), name_exists=bool(name_records))
+    values = [value for record in matches for value in record["ResourceRecords"]]
+    return Answer(
+        tuple(random.sample(values, min(len(values), MAX_MULTIVALUE_ANSWERS))),
+        min(int(record["TTL"]) for record in matches),
+    )
 
 
-def _zones() -> Iterator[tuple[str, list[Record]]]:
+def _get_negative_ttl(records: list[Record]) -> int:
+    """Return how long a miss may be cached: the SOA record's TTL or its last field, whichever is less (RFC 2308)."""
+    return min(
+        (
+            min(int(record["TTL"]), int(record["ResourceRecords"][0].split()[-1]))
+            for record in records
+            if record["Type"] == "SOA"
+        ),
+        default=0,
+    )
+
+
+def _zones(propagation: Propagation) -> Iterator[tuple[str, list[Record]]]:
     """Yield the name and the records of every resolvable private zone.
 
     The zones of all accounts are included, because a DNS query does not identify an account.
@@ -229,7 +271,10 @@ def _zones() -> Iterator[tuple[str, list[Record]]]:
     for key, zone in list(route53._zones._data.items()):
         vpcs = [_find_vpc(vpc["VPCId"]) for vpc in zone.get("vpcs", [])]
         if any(vpc.get("EnableDnsSupport", True) and vpc.get("EnableDnsHostnames") for vpc in vpcs):
-            yield zone["name"], route53._records._data.get(key, [])
+            yield (
+                zone["name"],
+                propagation.get_served_records(zone["id"], route53._records._data.get(key, [])),
+            )
 
 
 def _find_vpc(vpc_id: str) -> dict[str, Any]:

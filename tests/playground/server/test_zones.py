@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from playground.host.waiting import wait_until
 from tests.playground.stack_client import StackClient
 from tests.support.dns_lookup import resolve_records
 
@@ -126,3 +127,41 @@ def test_changed_comment_keeps_the_zone_and_its_records(cloud: StackClient) -> N
     assert (hosted_zone["Name"], hosted_zone["Config"]["Comment"]) == ("shop.internal.", "after")
     assert hosted_zone["ResourceRecordSetCount"] == 3
     cloud.delete("comment")
+
+
+def test_slow_dns_keeps_a_change_pending_and_caches_a_miss(cloud: StackClient) -> None:
+    playground, route53 = cloud.playground, cloud.playground.client("route53")
+    template = build_template(Zone=build_hosted_zone(cloud, "slow.internal"))
+    assert cloud.create("slow", template) == "CREATE_COMPLETE"
+    zone = playground.get_physical_ids("slow")["Zone"]
+    record_sets = [
+        {"Name": f"{name}.slow.internal", "Type": "A", "TTL": 10, "ResourceRecords": [{"Value": "10.0.0.1"}]}
+        for name in ("early", "late")
+    ]
+
+    def change_records(action: str) -> str:
+        batch = {"Changes": [{"Action": action, "ResourceRecordSet": record} for record in record_sets]}
+        return str(
+            route53.change_resource_record_sets(HostedZoneId=zone, ChangeBatch=batch)["ChangeInfo"]["Id"]
+        )
+
+    def get_status(change: str) -> str:
+        return str(route53.get_change(Id=change)["ChangeInfo"]["Status"])
+
+    control_file = playground.control_dir / "slow-dns"
+    control_file.write_text("3\n", encoding="utf-8")
+    try:
+        change = change_records("CREATE")
+        if playground.in_vpc_prefix:
+            assert resolve_records(playground, "early.slow.internal") == []
+        assert [get_status(change), get_status(change)] == ["PENDING", "PENDING"]
+        wait_until(lambda: get_status(change) == "INSYNC", "the change is in sync")
+        if playground.in_vpc_prefix:
+            assert resolve_records(playground, "early.slow.internal") == [], "The miss is cached."
+            assert resolve_records(playground, "late.slow.internal") == ["10.0.0.1"]
+    finally:
+        control_file.unlink()
+    if playground.in_vpc_prefix:
+        assert resolve_records(playground, "early.slow.internal") == ["10.0.0.1"]
+    assert get_status(change_records("DELETE")) == "INSYNC"
+    cloud.delete("slow")
