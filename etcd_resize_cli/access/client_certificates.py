@@ -25,6 +25,7 @@ from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
 from etcd_resize_cli.console import create_console
@@ -178,7 +179,7 @@ class Application:
 def _issue_certificate_and_print_settings(application: Application, arguments: Namespace) -> None:
     """Issue or renew a certificate, and print the application's settings for Patroni or kubeadm."""
     action, name = arguments.action, application.name
-    endpoints = application.stack.get_output("ClientEndpoints")
+    endpoints = get_endpoints_and_warn_about_addresses(application.stack)
     check_response = application.dry_run_certificate_issuance(
         action, kubernetes=getattr(arguments, "kubernetes", False)
     )

@@ -14,6 +14,7 @@ from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
 from etcd_resize_cli.access.keys import KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.config_folder import get_config_folder
+from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 
@@ -26,7 +27,7 @@ def download_certificates_and_build_etcdctl_exports(account: Account, stack: Sta
 
     If the cluster uses TLS, first download the shared client certificate into a private local folder.
     """
-    variables = {"ETCDCTL_ENDPOINTS": stack.get_output("ClientEndpoints")}
+    variables = {"ETCDCTL_ENDPOINTS": get_endpoints_and_warn_about_addresses(stack)}
     if stack.parameters.get("Tls") != "off":
         folder = create_certificate_folder(account, stack)
         bundle = {

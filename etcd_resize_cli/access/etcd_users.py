@@ -17,6 +17,7 @@ from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -69,7 +70,7 @@ def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Name
     printed_password = "" if arguments.secret else password
     print(
         *bundles.format_patroni_settings(
-            stack.get_output("ClientEndpoints"),
+            get_endpoints_and_warn_about_addresses(stack),
             stack.outputs.get("Domain", ""),
             folder,
             name,

@@ -15,6 +15,7 @@ from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION, AdoptionSur
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.adoption import find_obstacles, find_risks
 from etcd_resize_cli.adoption.preview import describe_adoption, describe_traffic
+from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stacks import (
     Stack,
     get_cluster_stack,
@@ -73,7 +74,7 @@ class Adoption:
         stack = require_updatable(get_cluster_stack(changer.account, self.stack.id))
         stack = changer.update(stack, {"ExistingEndpoints": ""}) or stack
         changer.echo(
-            f"{stack.name} now owns the cluster. Clients find it at {stack.get_output('ClientEndpoints')}"
+            f"{stack.name} now owns the cluster. Clients find it at {get_endpoints_and_warn_about_addresses(stack)}"
         )
         changer.echo("Disable etcd on the old hosts, so that it does not start there again.")
         if notice := format_outdated_members_notice(stack.outputs):

@@ -10,6 +10,7 @@ from typing import Any
 
 from etcd_resize.planning.vpc import ROUTE_TABLES_TAG, find_vpc_change_problem
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.endpoints import CHANGING_ADDRESSES_WARNING
 from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.errors import CommandError
 
@@ -45,7 +46,12 @@ def choose_network_parameters(
             f"{network['VpcId']} belongs to the account {owner}. Only that account can create a gateway endpoint for S3"
             " there: make sure that the subnets have one"
         )
-        extra_parameters["Domain"] = "off"  # Only the owner can associate a private hosted zone.
+        notes.append(
+            "Warning: only the VPC's owner can associate a private hosted zone with it, so the stack gets Domain=off,"
+            f" and its endpoints are IP addresses. {CHANGING_ADDRESSES_WARNING} To get DNS names, have the owner"
+            " associate a zone of your account with the VPC, and set HostedZoneId and Domain."
+        )
+        extra_parameters["Domain"] = "off"
     elif vpc:  # A default VPC has DNS enabled.
         _require_vpc_dns(account, network["VpcId"])
     effective_type = instance_type or DEFAULT_INSTANCE_TYPE

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -29,7 +30,7 @@ def upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None
         )
 
     if stack := changer.deploy(upload_release, requested, declared):
-        changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
+        changer.echo(f"Clients find the cluster at {get_endpoints_and_warn_about_addresses(stack)}")
         if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
             changer.echo(outdated_notice)
 

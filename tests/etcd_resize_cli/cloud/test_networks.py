@@ -269,6 +269,7 @@ def test_shared_vpc_omits_endpoint_and_domain_and_names_the_owner(account: FakeA
     printed, errors = account.run_vpc_command("vpc-default")
     assert printed == DEFAULT_VPC_PARAMETERS.replace("RouteTableIds=rtb-main ", "") + " Domain=off"
     assert "belongs to the account 456" in errors
+    assert "Domain=off, and its endpoints are IP addresses" in errors
 
 
 @pytest.mark.parametrize("operation", ["describe_stacks", "describe_vpcs", "describe_subnets"])
