@@ -160,6 +160,10 @@ outputs: .venv/stamp ## generate docs/reference/outputs.md from template.yaml
 errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's error messages
 	@$(PY) -m scripts.pages.errors
 
+.PHONY: patroni-steps
+patroni-steps: .venv/stamp ## generate the steps in docs/incidents/patroni-recovery.md from the command's text
+	@$(PY) -m scripts.pages.patroni_steps
+
 .PHONY: permissions
 permissions: .venv/stamp ## generate docs/reference/permissions.md: the IAM policies for operators
 	@$(PY) -m scripts.pages.permissions

@@ -262,8 +262,8 @@ class Recovery:
     def replace_lost_members(self, lost_members: str) -> None:
         """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned.
 
-        Then print what the clients need. If the cluster already works, print that before the update, too, because
-        the clients should not wait for it, and it may fail.
+        Print what the clients need as soon as the cluster works. That can be before the update, because the clients
+        should not wait for it, and it may fail.
 
         Members in a zone that has failed are left for the user to move.
         """
@@ -296,7 +296,10 @@ class Recovery:
                 f"{error}\nThe snapshot {verdict}. Choose an older one with etcd-resize snapshot --list, and run"
                 " etcd-resize restore with it."
             ) from error
-        self._print_remaining_client_steps()
+        if lost_members in {"", "all"}:
+            self._print_remaining_client_steps()
+        elif self._remaining_client_steps:
+            self._console.print("If you have not done so yet, follow the steps above for etcd's clients.")
 
     def _print_remaining_client_steps(self) -> None:
         for line in self._remaining_client_steps:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
+import shlex
 import signal
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,6 +27,7 @@ from tests.support.patroni import (
     Primary,
     Settings,
 )
+from tests.support.patroni_operator import read_steps
 from tests.support.patroni_pair import PatroniPair
 from tests.support.patroni_site import run_for_each
 
@@ -70,6 +71,23 @@ class PatroniStack:
     def take_snapshot(self) -> str:
         (uri,) = self.desk.run_commands(["etcd-resize snapshot"]).split()
         return uri
+
+    def restore(self, snapshot: str, pairs: list[PatroniPair], *options: str) -> tuple[str, str]:
+        """Restore a snapshot after the operators have done the steps of a dry run.
+
+        Return what the command prints before and after its question.
+        """
+        command = shlex.join(["etcd-resize", "restore", snapshot, *options])
+        preview = self.desk.run_commands([f"{command} --dry-run"])
+        run_for_each(lambda pair: pair.operator.follow(preview), pairs)
+        question, _, result = self.desk.run_commands([command], answers="etcd\n").partition(
+            "Type the name of the stack"
+        )
+        for pair in pairs:
+            assert read_steps(question, f"/service/{pair.scope}/") == read_steps(
+                preview, f"/service/{pair.scope}/"
+            )
+        return question, result[result.index("The Patroni clusters") :]
 
 
 @pytest.fixture
@@ -162,15 +180,14 @@ def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, versio
     pair.switch_over_and_diverge()
     # Without etcd, Patroni restarts the primary read-only. Meanwhile, the other node cannot see its position.
     pair.delay_shutdown(f"sleep {SHUTDOWN_SECONDS}")
-    printed = stack.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
-    question, _, result = printed.partition("Type the name of the stack")
+    question, result = stack.restore(snapshot, [pair])
     assert "/service/orders/ will be paused" in " ".join(question.split())
     assert re.search(r"will be deleted: [^.]*billing", " ".join(question.split()))
     assert "patronictl resume orders" in " ".join(result.split())
     status = " ".join(stack.desk.run_commands(["etcd-resize status"]).split())  # It must exit with 0.
     assert "/service/orders/ are still paused" in status
     assert "is fine" not in status
-    pair.operator.resume_paused_cluster()
+    pair.operator.follow(result)
     assert "still paused" not in " ".join(stack.desk.run_commands(["etcd-resize status"]).split())
     pair.assert_no_rows_lost()
 
@@ -183,7 +200,7 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         PatroniPair(stack.create_node, scope, version) for scope in ("down", "slow", "restarted")
     )
     synchronous = PatroniPair(stack.create_node, "synchronous", version, synchronous_mode=True)
-    pairs = down, slow, restarted, synchronous
+    pairs = [down, slow, restarted, synchronous]
     for pair in pairs:
         pair.initialize_old_primary()
     # No replica exists yet, so the key `sync` excludes the later primary.
@@ -195,23 +212,20 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         pair.switch_over_and_diverge("sync" if pair is synchronous else "replica")
 
     def restart_in_safe_order(pair: PatroniPair) -> None:
-        pair.operator.finish_safe_order()
+        pair.operator.follow(result)
         pair.assert_no_rows_lost()
         assert "maximum_lag_on_failover: 65536" in pair.old.run_commands(["patronictl show-config"])
 
-    with ThreadPoolExecutor(len(pairs)) as pool:
-        list(pool.map(diverge_from_snapshot, pairs))
-        for node in (restarted.old, restarted.new):
-            node.kill()
-            node.launch()
-        restarted.new.wait_for_role("primary")
-        restarted.old.wait_for_role("replica")
-        down.new.tear_down()
-        slow.new.send_signal(signal.SIGSTOP)
-        list(pool.map(Node.stop, [pair.old for pair in pairs]))
-        list(pool.map(Node.stop, [restarted.new, synchronous.new]))
-        slow.operator.stop_nodes()  # Its Patroni hangs, and is killed while PostgreSQL keeps running.
-        printed = stack.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
-        list(pool.map(restart_in_safe_order, pairs))
-    question = printed.partition("Type the name of the stack")[0]
-    assert all(f"/service/{pair.scope}/" in question for pair in pairs)
+    run_for_each(diverge_from_snapshot, pairs)
+    for node in (restarted.old, restarted.new):
+        node.kill()
+        node.launch()
+    restarted.new.wait_for_role("primary")
+    restarted.old.wait_for_role("replica")
+    down.old.stop()  # Otherwise, Patroni itself would promote this outdated replica.
+    down.new.tear_down()
+    slow.old.stop()
+    slow.new.send_signal(signal.SIGSTOP)  # Its Patroni hangs, and is killed while PostgreSQL keeps running.
+    question, result = stack.restore(snapshot, pairs, "--leases=keep")
+    assert "will not be paused" in question
+    run_for_each(restart_in_safe_order, pairs)

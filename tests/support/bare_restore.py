@@ -18,10 +18,26 @@ from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning import patroni
-from etcd_resize.planning.snapshot_edit import read_and_plan_snapshot_edit
+from etcd_resize.planning.snapshot_edit import SnapshotEdit, read_and_plan_snapshot_edit
 from playground.host.waiting import wait_until
 from tests.support.containers import is_member_healthy
 from tests.support.etcd import EtcdProcess, build_etcd_environment
+
+
+def _build_reader(snapshot: bytes) -> Callable[[int, int], bytes]:
+    return lambda offset, length: snapshot[offset : offset + length]
+
+
+def _plan_edit(snapshot: bytes, live: tuple[PatroniCluster, ...]) -> SnapshotEdit:
+    handling = PatroniHandling(pause=True, live_clusters=live)
+    return read_and_plan_snapshot_edit(
+        _build_reader(snapshot), len(snapshot), LEASES_AUTO, handling, summarize=True
+    )
+
+
+def preview_recovery(snapshot: bytes, live: tuple[PatroniCluster, ...] = ()) -> LeaseSummary:
+    """Return the summary from which the command builds its text before the confirmation."""
+    return _plan_edit(snapshot, live).summary
 
 
 class RestorableEtcd:
@@ -73,16 +89,13 @@ class RestorableEtcd:
         before_start: Callable[[], None] = lambda: None,
     ) -> LeaseSummary:
         """Edit a snapshot as a recovery does, and start the stopped etcd from the result as a new cluster."""
-
-        def read(offset: int, length: int) -> bytes:
-            return snapshot[offset : offset + length]
-
-        handling = PatroniHandling(pause=True, live_clusters=live)
-        edit = read_and_plan_snapshot_edit(read, len(snapshot), LEASES_AUTO, handling, summarize=True)
+        edit = _plan_edit(snapshot, live)
         edited = self._folder / "edited.db"
         edited.write_bytes(
             b"".join(
-                snapshot_file.stream_edited_snapshot(read, edit.revoked_leases, edit.deletions, edit.puts)
+                snapshot_file.stream_edited_snapshot(
+                    _build_reader(snapshot), edit.revoked_leases, edit.deletions, edit.puts
+                )
             )
         )
         shutil.rmtree(self._data)

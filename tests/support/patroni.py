@@ -90,6 +90,9 @@ class Settings:
 class Node:
     """One Patroni node, named after its folder."""
 
+    is_reachable = True
+    """Whether an operator can log in to the node."""
+
     def __init__(self, settings: Settings, folder: Path, address: str) -> None:
         self.name, self.settings, self._folder, self._address = folder.name, settings, folder, address
         self._program, self._programs = (
@@ -167,20 +170,34 @@ class Node:
         self.kill()
         stop = f"{self._programs}/pg_ctl", "stop", "--mode=immediate", f"--pgdata={self._folder}/data"
         subprocess.run([*RUN_AS_POSTGRES, *stop], capture_output=True, check=False)
-        wait_until(lambda: not self._kill_remaining_processes(), f"no process runs in {self._folder}")
+        self._kill_all_processes()
 
-    def _kill_remaining_processes(self) -> bool:
-        """Kill the processes that still run in the node's folder, and return whether there were any.
+    def power_off(self) -> bool:
+        """End all processes without a shutdown, and return whether that was possible."""
+        self.is_reachable = False
+        self.kill()
+        self._kill_all_processes()
+        # A boot would give the next PostgreSQL a clean table of processes. Here, the old PID can linger as a zombie.
+        (self._folder / "data/postmaster.pid").unlink(missing_ok=True)
+        return True
+
+    def _kill_all_processes(self) -> None:
+        wait_until(
+            lambda: not self.signal_all_processes(signal.SIGKILL), f"no process runs in {self._folder}"
+        )
+
+    def signal_all_processes(self, number: int) -> bool:
+        """Send a signal to the processes that run in the node's folder, and return whether there were any.
 
         pg_ctl misses the processes that Patroni was just starting.
         """
-        killed = False
+        found = False
         for directory in Path("/proc").glob("[0-9]*/cwd"):
             with suppress(OSError):  # The process has already exited.
                 if directory.readlink().is_relative_to(self._folder):
-                    os.kill(int(directory.parent.name), signal.SIGKILL)
-                    killed = True
-        return killed
+                    os.kill(int(directory.parent.name), number)
+                    found = True
+        return found
 
     def run_commands(self, lines: Sequence[str], answers: str = "") -> str:
         """Run these lines in a shell with this node's patronictl, and return their output."""

@@ -11,6 +11,8 @@ from typing import TypeVar
 
 import yaml
 
+from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize_cli.repair.client_advice import describe_client_steps, describe_remaining_client_steps
 from tests.support.bare_restore import RestorableEtcd
 from tests.support.patroni import Node, Settings
 
@@ -35,6 +37,16 @@ class Site:
         node = kind(settings, self.folder / scope / name, next(self.addresses))
         self.cleanup.callback(node.tear_down)
         return node
+
+
+def format_steps_before(summary: LeaseSummary) -> str:
+    """Return what the command prints for etcd's clients before it asks for confirmation."""
+    return "\n".join(describe_client_steps(summary))
+
+
+def format_steps_after(summary: LeaseSummary) -> str:
+    """Return what the command prints for etcd's clients when etcd is back."""
+    return "\n".join(describe_remaining_client_steps(summary))
 
 
 def run_for_each(action: Callable[[T], None], clusters: list[T]) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -10,27 +12,73 @@ import pytest
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.serialization import from_dict
 from etcd_resize_cli.repair.client_advice import describe_client_steps, describe_remaining_client_steps
-from tests.support import patroni_operator as operator
+from tests.support.patroni_operator import parse_sentences, read_steps
 
 Describe = Callable[..., Iterator[str]]
 NOTHING = LeaseSummary(is_patroni_list_complete=True, auth_enabled=False)
 PREFIXES = "/service/orders/", "/service/shards/1/"
 PAUSED = replace(NOTHING, patroni_prefixes=PREFIXES, paused_prefixes=PREFIXES)
 
-pytestmark = pytest.mark.parametrize("describe", [describe_client_steps, describe_remaining_client_steps])
+before_and_after = pytest.mark.parametrize(
+    "describe", [describe_client_steps, describe_remaining_client_steps]
+)
 
 
+@before_and_after
 def test_nothing_is_said_without_patroni_and_users(describe: Describe) -> None:
     assert not list(describe(NOTHING))
 
 
-def test_paused_clusters_are_named_with_the_command_that_resumes_them(describe: Describe) -> None:
-    text = "\n".join(describe(PAUSED))
-    assert "Run patronictl resume orders, and the same for shards --group 1." in text
-    assert "Restart" not in text
-    assert "remove" not in text
+def list_commands(printed: str, prefix: str) -> list[list[str]]:
+    """Return the words of each ``patronictl`` command that the steps have for one cluster."""
+    steps = "".join(read_steps(printed, prefix).values())
+    return [shlex.split(line) for line in re.findall(r"(?m)^ +(patronictl .*)", steps)]
 
 
+@pytest.mark.parametrize("others", [(), ("/service/other/",)], ids=["alone", "several"])
+@pytest.mark.parametrize("command", ["resume", "remove"])
+@pytest.mark.parametrize(
+    ("prefix", "arguments"),
+    [
+        *((f"/service/{scope}/", [scope]) for scope in ("orders", "orders db", "bob's", "a$b", "a;b", "15")),
+        ("/service/-h/", ["--", "-h"]),
+        ("/service/a b/1/", ["--group", "1", "a b"]),
+    ],
+)
+def test_each_command_names_exactly_one_cluster(
+    prefix: str, arguments: list[str], command: str, others: tuple[str, ...]
+) -> None:
+    prefixes = (*others, prefix)
+    summary = replace(
+        NOTHING, patroni_prefixes=prefixes, paused_prefixes=prefixes if command == "resume" else ()
+    )
+    printed = "\n".join(describe_remaining_client_steps(summary))
+    assert printed.count(f"patronictl {command}") == 1
+    assert shlex.join(arguments) in printed
+    commands = list_commands(printed, prefix)
+    assert ["patronictl", command, *arguments] in commands
+    assert all(words[-len(arguments) :] == arguments for words in commands)
+
+
+@pytest.mark.parametrize(("prefix", "numbers"), [(PREFIXES[0], "12345678"), (PREFIXES[1], "123456789")])
+def test_each_step_is_printed_once_and_the_tested_operator_understands_it(prefix: str, numbers: str) -> None:
+    summary = replace(PAUSED, paused_prefixes=PREFIXES[:1])
+    before, after = (
+        read_steps("\n".join(describe(summary)), prefix)
+        for describe in (describe_client_steps, describe_remaining_client_steps)
+    )
+    assert "".join([*before, *after]) == numbers
+    assert before["1"].startswith("Check that you can reach every node")
+    for step in filter(None, (*before.values(), *after.values())):
+        assert list(parse_sentences(step))
+
+
+def test_tested_operator_refuses_a_sentence_that_it_does_not_know() -> None:
+    with pytest.raises(AssertionError, match="does not understand: Do the same"):
+        list(parse_sentences("Start Patroni on the other nodes. Do the same for all clusters."))
+
+
+@before_and_after
 def test_clients_with_passwords_must_be_restarted(describe: Describe) -> None:
     text = "\n".join(describe(replace(PAUSED, auth_enabled=True, password_users=("orders", "root"))))
     assert "Restart every client that logs in with a password (users: orders, root)" in text
@@ -38,42 +86,18 @@ def test_clients_with_passwords_must_be_restarted(describe: Describe) -> None:
     assert next(describe(NOTHING, had_users=True)).startswith("Restart every client")
 
 
+@before_and_after
 def test_summary_of_release_0_6_requires_the_order_and_leaves_the_rest_unknown(describe: Describe) -> None:
     scopes = [f"/service/db{number}/" for number in range(10, 35)]
     text = "\n".join(describe(from_dict(LeaseSummary, {"revoked": 1, "patroni": scopes})))
     assert "/service/db29/ and 5 more" in text
-    assert "patronictl remove db10, and the same for db11," in text
-    assert "db34." in text
+    assert ("replace <cluster> with: db34" in text) == (describe is describe_remaining_client_steps)
     assert "For any other Patroni cluster" in text
     assert "If etcd has users, restart every client" in text
 
 
+@before_and_after
 def test_data_that_was_not_read_may_have_patroni_and_users(describe: Describe) -> None:
     logins, patroni = describe(None)
     assert logins.startswith("If etcd has users")
     assert "docs/incidents/patroni-recovery.md#the-safe-order is required" in patroni
-
-
-def test_printed_steps_are_those_that_the_tested_operator_follows_in_the_same_order(
-    describe: Describe,
-) -> None:
-    remaining = "\n".join(describe(PAUSED))
-    assert "patronictl restart" not in remaining
-    for phrase in (
-        "pg_stat_replication",
-        "Stop Patroni on every node",
-        operator.STOP_POSTGRESQL,
-        f"{operator.READ_CONTROL_DATA} on every node",
-        *operator.TIMELINE_FIELDS,
-        operator.STATE_FIELD,
-        *operator.REPLICA_STATES,
-        *operator.LOCATION_FIELDS,
-        "Do not continue if a node cannot be read",
-        operator.TIME_FIELD,
-        "on the chosen node only",
-        operator.RESUME,
-        operator.FAILOVER.replace(" orders", ""),
-        "as Leader, start Patroni on the other nodes",
-    ):
-        assert phrase in remaining
-        remaining = remaining.partition(phrase)[2]

@@ -20,7 +20,7 @@ def test_restore_names_the_live_patroni_cluster_before_it_asks_and_at_its_end() 
     recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
     question, _, result = operations.output.getvalue().partition("are paused, and may be read-only")
     assert "/service/orders/ will be paused" in question
-    assert "run pg_ctl stop on each node where PostgreSQL runs without Patroni" in question
+    assert "Power off each node that you cannot reach" in question
     assert "patronictl resume orders" in result
     assert "/restore/revoked/" in next(iter(world.machines.values())).join_command
 
@@ -31,9 +31,11 @@ def test_repair_pauses_patroni_in_the_data_of_a_member_that_has_no_lease() -> No
     survivor.survey = LeaseSummary(patroni_prefixes=ORDERS)
     for number in (1, 2):
         world.destroy(get_instance(world, number))
-    question, _, result = repair(world).partition("will be replaced")
-    assert "/service/orders/ will be paused" in question
-    assert "patronictl resume orders" in result
+    before_update, _, result = repair(world).partition("will be replaced")
+    assert "/service/orders/ will be paused" in before_update
+    assert before_update.count("patronictl resume orders") == 1
+    assert "patronictl" not in result
+    assert "follow the steps above" in result
     assert "/restore/revoked/" in survivor.join_command
 
 

@@ -16,7 +16,7 @@ from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.bare_restore import RestorableEtcd
 from tests.support.patroni_pair import PatroniPair
-from tests.support.patroni_site import Site, run_for_each
+from tests.support.patroni_site import Site, format_steps_after, run_for_each
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -85,7 +85,7 @@ def test_no_row_is_lost_if_etcd_returns_while_the_primaries_are_stopping(
 
     run_for_each(check_replica_waits, pairs)
     may_stop.touch()
-    run_for_each(lambda pair: pair.operator.resume_paused_cluster(), pairs)
+    run_for_each(lambda pair: pair.operator.follow(format_steps_after(summary)), pairs)
     run_for_each(PatroniPair.assert_no_rows_lost, pairs)
 
 
@@ -97,9 +97,9 @@ def test_no_row_is_lost_if_etcd_returns_before_the_primary_is_demoted(site: Site
     pair.switch_over_and_diverge()
     live = site.etcd.find_patroni_clusters()
     site.etcd.stop()
-    site.etcd.start_from(snapshot, live)
+    summary = site.etcd.start_from(snapshot, live)
     pair.new.wait_for_log("PAUSE: ")
-    pair.operator.resume_paused_cluster()
+    pair.operator.follow(format_steps_after(summary))
     pair.assert_no_rows_lost()
 
 
@@ -121,7 +121,7 @@ def test_no_row_is_lost_if_patroni_restarts_because_it_hangs_with_its_old_token(
     summary = site.etcd.start_from(snapshot, live)
     assert (summary.auth_enabled, summary.password_users) == (True, ("root",))
     pair.new.wait_for_log(DEMOTION_MESSAGE)
-    pair.operator.resume_paused_cluster()
+    pair.operator.follow(format_steps_after(summary))
     pair.assert_no_rows_lost()
 
 

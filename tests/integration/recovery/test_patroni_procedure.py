@@ -2,42 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 
 import pytest
 
+from tests.support.bare_restore import preview_recovery
+from tests.support.patroni_operator import InsufficientEvidence
 from tests.support.patroni_scenarios import Case, Scenario, list_possible_cases, select_pairwise
-from tests.support.patroni_site import Site, run_for_each
+from tests.support.patroni_site import Site, format_steps_after, format_steps_before, run_for_each
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 SEED = 1
-BATCHES = 3
+BATCHES = 4
 """The cases of each kind of recovery are split into this many batches. The clusters of a batch share one etcd."""
 FORMER_PRIMARY_BOOTS = Case("rebuild", "crash", primary="running", rival="running")
+FORMER_PRIMARY_WAKES_UP = Case("rebuild", "freeze", primary="running", rival="late")
+FAILSAFE_WITH_DEAD_REPLICA = Case(
+    "rebuild", "dead-replica", primary="running", rival="late", failsafe_mode=True
+)
 
 
-def play_until_etcd_is_back(site: Site, cases: Sequence[Case]) -> list[Scenario]:
-    """Run a Patroni cluster for each case, and recover their etcd."""
+def play_until_etcd_is_back(
+    site: Site, cases: Sequence[Case], edit_steps: Callable[[str], str] = str
+) -> tuple[list[Scenario], str]:
+    """Run a Patroni cluster for each case, recover their etcd, and return them with the text that is printed then.
+
+    A restore is confirmed while etcd works, and a rebuild during its outage. The scopes need quotes in a shell.
+    """
     (recovery,) = {case.recovery for case in cases}
-    scenarios = [Scenario(site, f"case{number}", case) for number, case in enumerate(cases)]
+    scenarios = [Scenario(site, f"case${number}", case) for number, case in enumerate(cases)]
     run_for_each(Scenario.start_nodes, scenarios)
-    snapshot = site.etcd.take_snapshot()
+    data = site.etcd.take_snapshot()
     run_for_each(Scenario.change_primary_and_write, scenarios)
-    run_for_each(lambda scenario: scenario.operator.prepare_for_recovery(), scenarios)
-    live = site.etcd.find_patroni_clusters()
-    member_data = site.etcd.stop()
-    run_for_each(Scenario.play_outage, scenarios)
-    summary = site.etcd.start_from(*((snapshot, live) if recovery == "restore" else (member_data, ())))
-    assert len(summary.paused_prefixes) == len(cases)
+    live = site.etcd.find_patroni_clusters() if recovery == "restore" else ()
+    if recovery == "rebuild":
+        data = site.etcd.stop()
+        run_for_each(Scenario.play_outage, scenarios)
+    question = edit_steps(format_steps_before(preview_recovery(data, live)))
+    run_for_each(lambda scenario: scenario.operator.follow(question), scenarios)
+    if recovery == "restore":
+        site.etcd.stop()
+        run_for_each(Scenario.play_outage, scenarios)
+    summary = site.etcd.start_from(data, live)
     run_for_each(Scenario.wait_for_pause, scenarios)
-    return scenarios
+    return scenarios, format_steps_after(summary)
 
 
-def check_procedure(site: Site, cases: Sequence[Case]) -> None:
-    scenarios = play_until_etcd_is_back(site, cases)
-    run_for_each(Scenario.follow_procedure, scenarios)
+def check_procedure(site: Site, cases: Sequence[Case]) -> list[Scenario]:
+    scenarios, printed = play_until_etcd_is_back(site, cases)
+    run_for_each(lambda scenario: scenario.follow_steps(printed), scenarios)
     run_for_each(Scenario.assert_no_rows_lost, scenarios)
+    return scenarios
 
 
 @pytest.mark.ci
@@ -46,13 +63,52 @@ def test_no_row_is_lost_if_a_crashed_former_primary_boots_after_a_rebuild(site: 
 
 
 @pytest.mark.long
-def test_no_row_is_lost_if_a_former_primary_has_kept_running_without_patroni(site: Site) -> None:
-    check_procedure(site, [FORMER_PRIMARY_BOOTS._replace(crashes_only_patroni=True)])
+@pytest.mark.parametrize("recovery", ["restore", "rebuild"])
+def test_no_row_is_lost_to_a_former_primary_that_still_runs_and_no_working_primary_is_stopped(
+    site: Site, recovery: str
+) -> None:
+    former_primary_cases = [
+        FORMER_PRIMARY_WAKES_UP,
+        FORMER_PRIMARY_WAKES_UP._replace(can_power_off=False),
+        FORMER_PRIMARY_BOOTS._replace(crashes_only_patroni=True),
+        # Here, the stop gives the former primary a later checkpoint than its successor can ever have.
+        FORMER_PRIMARY_BOOTS._replace(crashes_only_patroni=True, primary="stopped"),
+    ]
+    working_primary_cases = [
+        FAILSAFE_WITH_DEAD_REPLICA,
+        FAILSAFE_WITH_DEAD_REPLICA._replace(rival="stopped"),
+        Case(recovery, "switchover", "running", "running", is_rival_behind=False, failsafe_mode=True),
+    ]
+    cases = [case._replace(recovery=recovery) for case in (*working_primary_cases, *former_primary_cases)]
+    for scenario in check_procedure(site, cases)[: len(working_primary_cases)]:
+        scenario.assert_primary_was_not_stopped()
+
+
+@pytest.mark.long
+def test_rows_are_lost_without_the_sentence_that_powers_off_a_frozen_former_primary(site: Site) -> None:
+    (scenario,), _ = play_until_etcd_is_back(
+        site, [FORMER_PRIMARY_WAKES_UP], lambda text: re.sub(r" +Power off each node.*\n", "", text)
+    )
+    with pytest.raises(AssertionError, match="rows were lost"):
+        scenario.assert_no_rows_lost()
+
+
+@pytest.mark.long
+def test_conflicting_evidence_halts_only_its_own_cluster(site: Site) -> None:
+    split_brain = FORMER_PRIMARY_BOOTS._replace(
+        crashes_only_patroni=True, primary="stopped", has_split_brain=True
+    )
+    (halted, other), printed = play_until_etcd_is_back(site, [split_brain, FORMER_PRIMARY_BOOTS])
+    with pytest.raises(InsufficientEvidence, match="later checkpoint"):
+        halted.follow_steps(printed)
+    other.follow_steps(printed)
+    other.assert_no_rows_lost()
+    assert "Maintenance mode: on" in halted.operator.nodes[0].run_commands(["patronictl list"])
 
 
 @pytest.mark.long
 def test_steps_of_release_0_7_lose_rows_if_a_crashed_former_primary_boots(site: Site) -> None:
-    (scenario,) = play_until_etcd_is_back(site, [FORMER_PRIMARY_BOOTS])
+    (scenario,), _ = play_until_etcd_is_back(site, [FORMER_PRIMARY_BOOTS])
     scenario.operator.resume_as_in_release_0_7()
     with pytest.raises(AssertionError, match="rows were lost"):
         scenario.assert_no_rows_lost()
@@ -64,10 +120,3 @@ def test_steps_of_release_0_7_lose_rows_if_a_crashed_former_primary_boots(site: 
 def test_no_row_is_lost_in_any_pair_of_circumstances(site: Site, recovery: str, batch: int) -> None:
     cases = [case for case in select_pairwise(list_possible_cases(), SEED) if case.recovery == recovery]
     check_procedure(site, cases[batch::BATCHES])
-
-
-@pytest.mark.long
-def test_primary_that_all_nodes_follow_is_not_stopped(site: Site) -> None:
-    case = Case("restore", "switchover", "running", "running", is_rival_behind=False, failsafe_mode=True)
-    check_procedure(site, [case])
-    assert "shutdown request" not in (site.folder / "case0/b/log").read_text(encoding="utf-8")
