@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from playground.host import tools
+from playground.machines import images
 
 GITHUB_HOST = "github.com"
 HTTPS_PORT = 443
@@ -36,7 +37,7 @@ ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), p
 """The host's CPU architecture, spelled as in the names of the archives."""
 DOWNLOAD_PATH_PREFIX = "/etcd-io/etcd/releases/download/"
 DOWNLOAD_PATH_PATTERN = re.compile(
-    rf"{DOWNLOAD_PATH_PREFIX}v(?P<version>[\d.]+)/(?:(?P<sums>SHA256SUMS)|etcd-v(?P=version)-linux-{ARCHITECTURE}\.tar\.gz)"
+    rf"{DOWNLOAD_PATH_PREFIX}v(?P<version>[\d.]+)/(?:(?P<sums>SHA256SUMS)|etcd-v(?P=version)-linux-(?:arm64|amd64)\.tar\.gz)"
 )
 
 
@@ -88,7 +89,8 @@ def _write_archive(output: IO[bytes], programs: Mapping[str, bytes], version: st
 def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
     """Return the etcd release archive or the SHA256SUMS file that a GitHub download path refers to.
 
-    `programs` maps the available versions to their etcd binaries. Return None for any other path or version.
+    `programs` maps the available versions to their etcd binaries. Return None for any other path or version. The
+    archives of both architectures have the host's programs, because those are what every machine runs.
     """
     match = DOWNLOAD_PATH_PATTERN.fullmatch(path)
     if match is None or match["version"] not in programs:
@@ -96,7 +98,9 @@ def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
     version = match["version"]
     if match["sums"]:
         checksum = format_version_with_archive_checksum(programs[version], version).partition("=")[2]
-        return f"{checksum}  etcd-v{version}-linux-{ARCHITECTURE}.tar.gz\n".encode()
+        return "".join(
+            f"{checksum}  etcd-v{version}-linux-{name}.tar.gz\n" for name in images.ARCHITECTURES
+        ).encode()
     return build_archive(programs[version], version).read_bytes()
 
 

@@ -7,12 +7,9 @@ A stack refers to an image through one of Debian's public SSM parameters
 from __future__ import annotations
 
 import hashlib
-import platform
 from dataclasses import dataclass
 
 ARCHITECTURES = ("arm64", "amd64")
-HOST_ARCHITECTURE = {"aarch64": "arm64"}.get(platform.machine(), platform.machine())
-"""The host's CPU architecture, which the local EC2 reports for every image."""
 
 
 @dataclass(frozen=True)
@@ -50,6 +47,21 @@ different name."""
 def root_device(image: str) -> str:
     """Return the name of the image's root device."""
     return "/dev/sda1" if image == derive_image_id(UBUNTU_SSM_PARAMETER) else "/dev/xvda"
+
+
+def get_architecture(image: str) -> str:
+    """Return the CPU architecture that EC2 reports for an image. Its machines run the host's programs regardless."""
+    return "x86_64" if "-amd64-" in get_name(image) else "arm64"
+
+
+def get_name(image: str) -> str:
+    """Return the name of a Debian image, as Debian publishes it. Any other image is named after its ID."""
+    names = {
+        image_id: f"debian-{debian.number}-{architecture}-20240101-1"
+        for debian in DEBIAN_RELEASES
+        for architecture, image_id in zip(ARCHITECTURES, debian.image_ids, strict=True)
+    }
+    return names.get(image, image)
 
 
 def get_owner_account(image: str) -> str:

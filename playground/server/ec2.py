@@ -480,9 +480,11 @@ class Ec2:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
 
         EC2 refuses if the zone has failed or does not offer the instance type, if the vCPU quota would be exceeded,
-        if the account's plan excludes the instance type, or if the root volume is smaller than the image.
+        if the account's plan excludes the instance type, or if the image has another architecture or is larger than the
+        root volume.
         """
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
+        _check_architecture(instance_type, image)
         if limits.read_plan(self._control_dir) == "FREE" and instance_type not in limits.FREE_PLAN_TYPES:
             raise Ec2Error(
                 "InvalidParameterCombination", "The specified instance type is not eligible for Free Tier."
@@ -839,6 +841,18 @@ def _decode_user_data(encoded: str) -> bytes:
     return user_data
 
 
+def _check_architecture(instance_type: str, image: str) -> None:
+    """Raise Ec2Error if a public image is for another CPU architecture than the instance type."""
+    supported = "arm64" if re.match(r"a1\.|[a-z]+[0-9]+g", instance_type) else "x86_64"
+    if images.get_owner_account(image) and supported != (actual := images.get_architecture(image)):
+        raise Ec2Error(
+            "InvalidParameterValue",
+            f"The architecture '{supported}' of the specified instance type does not match the architecture"
+            f" '{actual}' of the specified AMI. Specify an instance type and an AMI that have matching architectures,"
+            " and try again.",
+        )
+
+
 def _build_placement(properties: Record, zone: str) -> Placement:
     """Return the placement of an AWS::EC2::Instance with these properties."""
     name = next((tag["Value"] for tag in properties.get("Tags") or [] if tag["Key"] == "Name"), "")
@@ -852,7 +866,7 @@ def _describe_images(parameters: Parameters, original_action: Callable[[Paramete
         return original_action(parameters)
     image_items = "".join(
         f"<item><imageId>{image}</imageId><imageOwnerId>{images.get_owner_account(image)}</imageOwnerId>"
-        f"<architecture>{images.HOST_ARCHITECTURE}</architecture>"
+        f"<architecture>{images.get_architecture(image)}</architecture><name>{images.get_name(image)}</name>"
         f"<rootDeviceName>{images.root_device(image)}</rootDeviceName>"
         f"<creationDate>{images.get_creation_date(image)}</creationDate></item>"
         for image in image_ids

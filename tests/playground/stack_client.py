@@ -34,6 +34,7 @@ Parameters:
   Address: {Type: String}
   UserData: {Type: String}
   Frozen: {Type: String, Default: ''}
+  InstanceType: {Type: String, Default: t4g.small}
   Tag: {Type: String, Default: lonely}
   More: {Type: String, Default: 'no'}
 Conditions:
@@ -51,6 +52,7 @@ Resources:
     Type: AWS::EC2::Instance
     Properties:
       ImageId: !If [Frozen, !Ref Frozen, !Ref Image]
+      InstanceType: !Ref InstanceType
       NetworkInterfaces: [{DeviceIndex: '0', NetworkInterfaceId: !If [More, !Ref Spare, !Ref Interface]}]
       Tags: [{Key: Name, Value: !Ref Tag}]
       UserData: !Ref UserData

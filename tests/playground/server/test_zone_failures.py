@@ -1,4 +1,4 @@
-"""Test how the playground's EC2 behaves while an availability zone has no capacity, or has an outage."""
+"""Test how the playground's EC2 behaves if a zone has no capacity or an outage, or if a launch is invalid."""
 
 from __future__ import annotations
 
@@ -100,3 +100,10 @@ def test_after_an_outage_with_failing_calls_the_machine_is_back(cloud: StackClie
                 call(InstanceIds=[machine.instance])
     wait_until(lambda: not is_paused(machine), "the machine is reachable")
     assert describe_instance(cloud, machine)["State"]["Name"] == "running"
+
+
+def test_launch_fails_if_the_image_has_another_architecture(cloud: StackClient) -> None:
+    parameters = {**cloud.build_single_member_parameters(), "InstanceType": "t3.small"}
+    assert cloud.create("mismatch", SINGLE_MEMBER_TEMPLATE, **parameters) == "ROLLBACK_COMPLETE"
+    assert "does not match the architecture 'arm64'" in cloud.playground.get_failure_reason("mismatch")
+    cloud.delete("mismatch")
