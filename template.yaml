@@ -379,8 +379,8 @@ Parameters:
     Type: String
     Default: ''
     Description: >-
-      Further options of etcd, with spaces between them, like max-txn-ops=1024 metrics=extensive. Options that the stack must
-      control are refused. Applies to new members.
+      Further options of etcd, with spaces between them, like max-txn-ops=1024 metrics=extensive. sam cuts the value off at
+      a space unless it has inner double quotes. Options that the stack must control are refused. Applies to new members.
   MachineInstanceProfile:
     Type: String
     Default: ''

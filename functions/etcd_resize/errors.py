@@ -25,7 +25,7 @@ ProblemKind = Literal[
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
     "permissions",
     "flapping", "downgrade", "starting", "stopped", "unknown",
-    "zone", "capacity", "unfenced", "cpu", "security-group",
+    "zone", "capacity", "unfenced", "cpu", "security-group", "join", "options", "disowned", "unbuilt",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""

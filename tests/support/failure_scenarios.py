@@ -156,6 +156,14 @@ def set_quota_above_memory(world: MonitoredStack) -> None:
     world.change_member("etcd-1", settings=(*settings, ("QuotaBackendBytes", str(4 * 1024**3))))
 
 
+def store_properties(world: FakeStack, **properties: str) -> None:
+    """Change the stack's settings without any check, as release 0.8 did for values that prevent joins."""
+    stored = world.bucket.kept_settings[STATE_PREFIX]
+    changed = tuple((dict(stored.properties) | properties).items())
+    world.bucket.kept_settings[STATE_PREFIX] = replace(stored, properties=changed)
+    world.settings |= properties
+
+
 def enable_authentication(world: MonitoredStack) -> None:
     world.etcd.root = User("root", "unknown")
 
@@ -221,6 +229,15 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
     "bad snapshot": (fail_snapshot_check, "etcd-resize snapshot --check"),
     "old member": (lambda world: world.change_member("etcd-2", settings=()), "etcd-resize replace --all"),
     "memory": (set_quota_above_memory, "etcd-resize replace --all InstanceType=t4g.large"),
+    "old version": (
+        lambda world: store_properties(world, EtcdVersion=f"3.4.45#sha256={'0' * 64}"),
+        "etcd-resize upgrade 3.5.16",
+    ),
+    "architecture": (
+        lambda world: store_properties(world, InstanceType="t3.small"),
+        "etcd-resize deploy InstanceType=t4g.small",
+    ),
+    "untried options": (lambda world: store_properties(world, EtcdOptions="max-wals=9"), ""),
     "users": (
         enable_authentication,
         f"{ETCDCTL} add etcd-resize --no-password; {ETCDCTL} grant-role etcd-resize root",

@@ -28,6 +28,8 @@ class FakeInstances:
     root_devices: dict[str, str] = field(default_factory=dict)
     """The root device name by image, for the images that do not use ``/dev/xvda``."""
     image_size: int = 8
+    image_names: dict[str, str] = field(default_factory=dict)
+    """The names of some images. An image is for x86_64 if its name has ``amd64``, and otherwise for arm64."""
     owner: str = ""
     """The account that owns the images."""
     stopped: set[str] = field(default_factory=set)
@@ -47,9 +49,9 @@ class FakeInstances:
 
     def describe_image(self, image: str) -> ImageDescription:
         self.raise_if_broken()
-        return ImageDescription(
-            self.root_devices.get(image, "/dev/xvda"), "arm64", self.owner, self.image_size
-        )
+        name, root_device = self.image_names.get(image, ""), self.root_devices.get(image, "/dev/xvda")
+        architecture = "x86_64" if "amd64" in name else "arm64"
+        return ImageDescription(root_device, architecture, self.owner, self.image_size, name)
 
     def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
         self.raise_if_broken()

@@ -106,7 +106,9 @@ def parse_image(description: Mapping[str, Any]) -> ImageDescription:
         for device in description.get("BlockDeviceMappings", ())
     }
     size = devices.get(root, {}).get("VolumeSize", 0)
-    return ImageDescription(root, description["Architecture"], description.get("OwnerId", ""), size)
+    return ImageDescription(
+        root, description["Architecture"], description.get("OwnerId", ""), size, description.get("Name", "")
+    )
 
 
 def get_bucket_region(s3: Any, bucket: str) -> str:

@@ -17,6 +17,8 @@ from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import State
 
+_FIRST_RELEASE_WITH_IMPORT = (0, 8)
+
 
 def _get_adopted_location(properties: Mapping[str, str]) -> str:
     """Return the user's object from which a stack with these properties reads its CA, or an empty string."""
@@ -48,7 +50,8 @@ def select_and_verify_authority(stack: Stack, state: State) -> None:
         return
     before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
     _check_location_change(before, after, is_restored=bool(stack.settings.restore_from))
-    if is_import and before.get("Release") != after.get("Release"):
+    previous_release = tuple(map(int, before.get("Release", "0").split(".")))
+    if is_import and previous_release < min(stack.settings.template_release, _FIRST_RELEASE_WITH_IMPORT):
         # A rollback would return to functions that may be unable to read the stored settings.
         raise Refused(
             "an update to another release cannot import the certificate authority",

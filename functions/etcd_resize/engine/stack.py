@@ -25,9 +25,10 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import sign_command
-from etcd_resize.model.membership import Identity, Member, User, format_hex_id
+from etcd_resize.model.membership import ClusterView, Identity, Member, User, format_hex_id
 from etcd_resize.model.records import LockRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.specs import ArchiveChecksums
+from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.trends import add_planned_restarts
 
 logger = logging.getLogger(__name__)
@@ -196,23 +197,51 @@ class Stack:
     def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
         """Return an etcd client for the stack's members and ``extra_endpoints``.
 
-        If none of the stack's members responds, the gateway uses the cluster's members outside this stack. Those
-        can leave without an event, and another cluster may then reuse their addresses, so the cluster ID is checked
-        first.
+        Until the stack has joined an existing cluster, the client also uses ``ExistingEndpoints``. Afterwards, it
+        uses only those members outside this stack that are known to belong to the cluster.
         """
-        for endpoints in (state.endpoints, state.external_endpoints) if state.external_endpoints else ():
+        has_joined = bool(state.response and state.members)
+        others = self._find_other_members(state) if has_joined else self.settings.endpoints
+        return self.connect_to_endpoints((*state.endpoints, *extra_endpoints, *others), renew=renew)
+
+    def _find_other_members(self, state: State) -> tuple[str, ...]:
+        """Return the client URLs of the cluster's members outside this stack.
+
+        The stack's own members are asked first. Other members can leave without an event, and another cluster may
+        then answer at their addresses. If the cluster had no other members at the last reconciliation, none are
+        looked for, whatever ``ExistingEndpoints`` says.
+        """
+        if not state.external_endpoints:
+            return ()
+        for endpoints in filter(None, (state.endpoints, state.external_endpoints, self.settings.endpoints)):
             with suppress(Refused, Retryable):
-                if self.connect_to_endpoints(endpoints).view().cluster_id == state.cluster_id:
-                    return self.connect_to_endpoints((*endpoints, *extra_endpoints), renew=renew)
-        return self.connect_to_endpoints((*state.endpoints, *extra_endpoints), renew=renew)
+                view = self.connect_to_endpoints(endpoints).view()
+                if self._is_own_cluster(state, view):
+                    urls = select_remote_urls(url for voter in view.voters for url in voter.client_urls)
+                    return tuple(url for url in urls if url not in state.endpoints)
+        return ()
+
+    def _is_own_cluster(self, state: State, view: ClusterView) -> bool:
+        """Return whether the view shows the cluster that this stack has joined.
+
+        The cluster ID is not enough. etcd derives it from the bootstrap flags, so a removed member that starts again
+        without its data has the same ID. Such a member does not list the stack's members. But neither does the real
+        cluster if its owner has removed them, and then the voters of the last health check tell the two apart.
+        """
+        if view.cluster_id != state.cluster_id:
+            return False
+        if view.has_any_host(state.quotas.keys()):
+            return True
+        last_voters = self.services.state_store.read_health_history(self.prefix).members
+        return not last_voters or any(format_hex_id(voter.id) in last_voters for voter in view.voters)
 
     def connect_to_endpoints(
         self, endpoints: Iterable[str], *, renew: bool = False, user: User | None = None
     ) -> Gateway:
         """Return an etcd client that reaches the cluster through these client URLs.
 
-        The client also uses the endpoints in the settings, and the other members that it discovers. With ``renew``,
-        the function's own certificate is renewed if that is due. ``user`` is used instead of EtcdUser.
+        The client also uses the other members that it discovers. With ``renew``, the function's own certificate is
+        renewed if that is due. ``user`` is used instead of EtcdUser.
         """
         settings, authority = self.settings, self.authority
 
@@ -222,7 +251,7 @@ class Stack:
             return User(settings.user, self.services.secrets.read_password(settings.secret))
 
         return self.services.proxy.connect(
-            tuple(dict.fromkeys((*endpoints, *settings.endpoints))),
+            tuple(dict.fromkeys(endpoints)),
             authority.ensure_function_credentials(renew=renew) if authority else None,
             read_user(),
             read_user,

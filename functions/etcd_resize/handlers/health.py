@@ -21,6 +21,7 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import read_function_certificate_expiry
+from etcd_resize.engine import new_members
 from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Missing, Problem, Refused
@@ -95,6 +96,10 @@ def check_cluster_health(
     if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
         archives = {**releases.ARCHIVE_CHECKSUMS, **services.find_published_releases(view.version)}
         observed = replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
+    running = new_members.describe_running_cluster(state, observed.view)
+    observed = replace(
+        observed, join_problems=tuple(new_members.find_join_problems(stack.stored_settings, running))
+    )
     return build_report(_add_ami_details(stack, observed))
 
 

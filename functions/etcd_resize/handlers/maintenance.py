@@ -15,14 +15,14 @@ from etcd_resize.engine import executor
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.services import Attributes, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import InvalidRequest
+from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
 from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION
 from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import TakeSnapshot
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.recovery_sources import check_is_current_cluster
 
@@ -59,8 +59,8 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
     The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
     the offsite bucket.
 
-    Raises Refused if a cluster answers that a recovery has replaced. A later repair would otherwise take the snapshot
-    of its discarded data for the newest one.
+    Raises Refused if a cluster answers that a recovery has replaced, or that has none of the stack's members. A later
+    repair would otherwise take the snapshot of the wrong data for the newest one.
     """
     attributes: Attributes = {}
 
@@ -68,6 +68,8 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
         view, state = context.read_view(), context.stack.state
         if state.recovery.number:
             check_is_current_cluster(state, view)
+        if not view.has_any_host(state.quotas.keys()):
+            raise Refused("the cluster that answers has none of the stack's members", CHECK_STATUS_REMEDY)
         return view
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from typing import Any
 
 from etcd_resize.aws import call_with_retries
@@ -43,8 +42,7 @@ def _connect_to_own_members(stack: Stack) -> Gateway:
     """
     if not stack.settings.endpoints:
         raise Refused("the stack has no ExistingEndpoints, so there is nothing to adopt", CHECK_STATUS_REMEDY)
-    standalone = Stack(stack.services, stack.prefix, replace(stack.settings, endpoints=()))
-    return standalone.connect_to_endpoints(stack.state.endpoints)
+    return stack.connect_to_endpoints(stack.state.endpoints)
 
 
 def survey_old_members(context: MaintenanceContext) -> dict[str, Any]:

@@ -289,6 +289,10 @@ class ClusterView:
         targets = (member.health.downgrade_target for member in self.members if member.health.serving)
         return next(filter(None, targets), "")
 
+    def has_any_host(self, hosts: Iterable[str]) -> bool:
+        """Return whether the cluster lists a member at one of these addresses."""
+        return not {host for member in self.members for host in member.hosts}.isdisjoint(hosts)
+
     def find_member_by_url(self, url: str) -> Member | None:
         """Return the member that runs on the host in ``url``, or None. The scheme and the port are ignored."""
         host = parse_host(url)

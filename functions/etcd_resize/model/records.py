@@ -558,6 +558,8 @@ class StoredSettings:
     """The findings of the checks that may affect clients, but are no reason to refuse the change."""
     image_size: int = 0
     """The minimum size of a new member's root volume, in GiB."""
+    image_name: str = ""
+    """The name of the image, or empty if release 0.8 or earlier wrote these settings."""
 
     @property
     def lenient(self) -> bool:

@@ -239,6 +239,8 @@ class ImageDescription:
     """The AWS account that owns the image."""
     size: int = 0
     """The minimum size of the root volume in GiB, or 0 if EC2 does not report it."""
+    name: str = ""
+    """The name that its owner has given the image, such as ``debian-13-arm64-20250814-2204``."""
 
 
 ArchiveChecksums: TypeAlias = Mapping[str, Mapping[str, str]]

@@ -133,7 +133,10 @@ def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
         text = f"its files have the wrong owner or mode, and etcd has exited with {error}"
         return Problem("permissions", text, "a restart of the instance corrects them, and keeps the data")
     if error:
-        remedy = f"etcd-resize logs {member.name} shows more. If an option in BaseUserData is the reason, correct it"
+        remedy = (
+            f"etcd-resize logs {member.name} shows more. If an option in EtcdOptions or BaseUserData is the reason,"
+            " correct it"
+        )
         return Problem("crash", f"etcd has exited with {error}", remedy)
     if status.state == FAILED:
         return Problem("crash", f"its installation has failed with {_quote(status.last_message)}")

@@ -62,7 +62,7 @@ DEAD_MEMBER_SECONDS = 10.0
 This is longer than a restart of etcd takes. Nothing is lost if the member comes back later, because the others have
 a quorum without it.
 """
-_CHECK_OPTIONS_REMEDY = "check the options of etcd in BaseUserData, and VolumeSize"
+_CHECK_OPTIONS_REMEDY = "check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
 _SAFE_NAME_PATTERN = re.compile(r"[A-Za-z0-9_.-]+")
 LEARNER_START_TIMEOUT_SECONDS = 5.0
 """How long a learner may take to start, while its etcd retries once a second. After the timeout, the learner is
@@ -398,7 +398,7 @@ def _plan_add_learner(
     )
     if status.rejects_its_options:
         reason = f"the etcd of {name} rejects its options: {status.fatal_error}"
-        remedy = "correct the options of etcd in BaseUserData"
+        remedy = "correct the option where you have set it, in EtcdOptions or in BaseUserData"
     return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=remedy),)
 
 

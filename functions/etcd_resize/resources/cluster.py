@@ -307,7 +307,7 @@ class ClusterReconciler:
         if (
             state.reconciled_member_lists[:1] == (desired_entries,)
             and state.settled
-            and not state.external_endpoints
+            and not (state.external_endpoints or self._settings.endpoints)
         ):
             self.executor.create_loop(None).apply_steps(
                 resize.plan_instance_protection_changes(self._build_desired_state(0), Progress())

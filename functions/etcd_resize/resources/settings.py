@@ -13,6 +13,7 @@ import json
 import logging
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from typing import TypeVar
@@ -27,7 +28,7 @@ from etcd_resize.cloudformation.request import Request, Settings, parse_stored_s
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
-from etcd_resize.engine import ca_import, existing_cluster
+from etcd_resize.engine import ca_import, existing_cluster, new_members, ownership
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -290,7 +291,12 @@ def handle_settings_resource(services: Services, request: Request, budget: float
             for name, checksums in previous.published_releases.items()
             if name == previous.version
         }
-        record = replace(record, published_releases=running_release, warnings=())
+        record = replace(record, published_releases=running_release)
+        if settings.image_id != dict(previous.properties).get("ImageId"):
+            with suppress(Refused, Retryable):  # The earlier image may have been deregistered.
+                record = _with_image(record, services.instances.describe_image(settings.image_id))
+        cluster = new_members.describe_running_cluster(services.state_store.read_state(prefix)[0], None)
+        record = replace(record, warnings=tuple(new_members.format_join_warnings(record, cluster)))
         record = replace(
             record,
             markers=compute_replacement_markers_after_rollback(
@@ -316,7 +322,9 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         record = replace(record, legacy_user_data=get_legacy_base_user_data(previous))
         record = replace(record, published_releases=previous.published_releases if previous else {})
         settings = parse_stored_settings(dict(request.raw_properties), record.documents)
-        record = _validate_and_prepare_settings(Stack(services, prefix, settings), request, record, budget)
+        record = _validate_and_prepare_settings(
+            Stack(services, prefix, settings), request, record, previous, budget
+        )
     _write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
     return _build_response_attributes(request, settings, record.markers, record.warnings)
 
@@ -410,7 +418,7 @@ def _check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings
 
 
 def _validate_and_prepare_settings(
-    stack: Stack, request: Request, record: StoredSettings, budget: float
+    stack: Stack, request: Request, record: StoredSettings, previous: StoredSettings | None, budget: float
 ) -> StoredSettings:
     """Validate new stack settings, prepare what they need, and return the settings record to store.
 
@@ -431,19 +439,19 @@ def _validate_and_prepare_settings(
     _check_tls_unchanged(settings, state)
     _check_volume_fits_database_quota(settings, state, record)
     image = services.instances.describe_image(settings.image_id)
-    record = replace(
-        record, root_device=image.root_device, architecture=image.architecture, image_size=image.size
-    )
+    record = _with_image(record, image)
     _check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
     if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
         _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
     stack.stored_settings = record
+    ownership.check_existing_endpoints_are_other_voters(stack, state, previous)
     ca_import.select_and_verify_authority(stack, state)
     _ensure_ca_and_check_credentials_readable(stack)
     if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
         _check_offsite_bucket_by_writing_copies(stack, state)
-    version, warnings = (
+    version, view, warnings = (
         "",
+        None,
         [stack.authority.build_strict_tls_verification_warning() if stack.authority else ""],
     )
     warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
@@ -465,6 +473,7 @@ def _validate_and_prepare_settings(
     )
     record = _add_published_etcd_releases(services, settings, record, version)
     stack.settings = with_published_etcd_releases(settings, record.published_releases)
+    warnings[:0] = new_members.check_settings_of_update(record, previous, state, view)
     # Release 0.2 accepted the document, but did not store it.
     spec = replace(
         build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
@@ -494,6 +503,17 @@ def _validate_and_prepare_settings(
     return record
 
 
+def _with_image(record: StoredSettings, image: ImageDescription) -> StoredSettings:
+    """Return a copy of the settings record that describes this image."""
+    return replace(
+        record,
+        root_device=image.root_device,
+        architecture=image.architecture,
+        image_size=image.size,
+        image_name=image.name,
+    )
+
+
 def _check_running_cluster(
     stack: Stack, state: State, record: StoredSettings, budget: float
 ) -> tuple[ClusterView, list[str]]:
@@ -508,6 +528,7 @@ def _check_running_cluster(
             stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
         )
     return view, [
+        ownership.format_disowned_cluster_warning(stack, state, view),
         *existing_cluster.examine_existing_members(stack, state, view),
         _check_upgrade_keeps_v2_api(stack, state, record, view, changes_members=changes_members),
     ]
@@ -714,7 +735,7 @@ def _check_restore_parameter_unchanged(
     if state.cluster_id and settings.restore_from and previous_snapshot not in (None, settings.restore_from):
         raise Refused(
             "RestoreFrom is only for a new cluster, and this stack has one",
-            "leave it out, and create another stack from the snapshot",
+            'set RestoreFrom="", and create another stack if you want the data of the snapshot',
         )
 
 

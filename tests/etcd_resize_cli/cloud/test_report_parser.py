@@ -17,6 +17,8 @@ SCENARIOS_WITHOUT_LEGACY_ADVICE = {
     "bad snapshot",
     "old member",
     "memory",
+    "old version",
+    "architecture",
     "users",
     "no root",
     "password",

@@ -11,6 +11,7 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from etcd_resize.model.membership import Member
 from tests.support import events
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
@@ -19,6 +20,8 @@ from tests.support.installers import IS_CA, issue_certificate
 
 LOCATION, OWN_CA = "theirs/authority.json", "etcd/pki/authority"
 SETTINGS = {"Tls": "on", "ExistingTlsBucketKey": LOCATION, "Replacements": " ".join(["blue"] * 8)}
+HEIR = Member(7, "heir", ("https://10.9.0.7:2380",), ("https://10.9.0.7:2379",))
+"""A voter to which a stack can hand its cluster over."""
 
 
 def create_ca_document() -> bytes:
@@ -171,11 +174,12 @@ def test_new_cluster_imports_the_users_ca_with_a_warning() -> None:
 
 @pytest.mark.parametrize(
     ("endpoints", "message"),
-    [("", "already has a certificate authority"), ("https://10.0.0.2:2379", "has not signed")],
+    [("", "already has a certificate authority"), (HEIR.client_urls[0], "has not signed")],
 )
 def test_running_cluster_refuses_another_ca(endpoints: str, message: str) -> None:
     world = FakeStack(settings={"Tls": "on"}, bucket=FakeBucket(key_store={LOCATION: create_ca_document()}))
     world.resize(3)
+    world.etcd.members.append(HEIR)
     assert_refused_without_changing_keys(
         world, message, ExistingTlsBucketKey=LOCATION, ExistingEndpoints=endpoints
     )
@@ -185,6 +189,16 @@ def test_stack_can_give_up_its_cluster_after_a_change_of_the_ca() -> None:
     world = FakeStack(settings={"Tls": "on"})
     for numbers in ("1", "1,2", "2,1", "2"):
         world.resize(3, TlsAuthorities=numbers)
-    world.resize(3, ExistingEndpoints="https://10.0.0.2:2379")
+    world.etcd.members.append(HEIR)
+    world.resize(3, ExistingEndpoints=HEIR.client_urls[0])
     with pytest.raises(Refused, match=r"set TlsAuthorities=2$"):
         world.send_settings_event(TlsAuthorities="2,3")
+
+
+@pytest.mark.parametrize(("previous", "is_refused"), [("0.7.0", True), ("0.8.0", False)])
+def test_update_imports_the_ca_only_if_the_previous_release_can_roll_that_back(
+    joined: FakeStack, previous: str, *, is_refused: bool
+) -> None:
+    joined.resize(3, Release=previous)
+    del joined.etcd.members[0]
+    assert ("another release" in joined.deploy(3, Release="0.9.0", ExistingEndpoints="").reason) == is_refused

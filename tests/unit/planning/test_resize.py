@@ -429,7 +429,7 @@ def test_learner_that_never_starts_is_refused_after_three_attempts() -> None:
     assert plan_steps(build_goal(1, 2, added=1), build_healthy_view(1), tried, status) == [
         (
             "refuse: m2 was added 3 times, and its etcd did not start: no space left on device:"
-            " check the options of etcd in BaseUserData, and VolumeSize"
+            " check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
         )
     ]
 

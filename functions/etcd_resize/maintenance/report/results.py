@@ -88,6 +88,8 @@ class Observations:
     """Maximum database size of a new member."""
     image_lookup_problem: Problem | None = None
     """Why AWS did not return all data about the images."""
+    join_problems: tuple[Problem, ...] = ()
+    """The settings with which a new member could not join, and the notices about its options."""
     size: int = 0
     """The value of ClusterSize. It is 0 during an update or if it is unknown, and then the last reconciled list of
     members counts."""

@@ -42,6 +42,7 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
     if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)
     yield from find_early_warnings(observed.evidence, observed.now)
     yield from _find_snapshot_warnings(observed)
