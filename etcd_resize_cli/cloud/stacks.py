@@ -247,6 +247,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
         error = getattr(errors, payload.get("errorType", ""), None)
         if isinstance(error, type) and issubclass(error, errors.EtcdResizeError):
             raise CommandError(text, error.kind, error.command)
+        if payload.get("errorType") == "Unbuilt":
+            raise CommandError(f"{function} failed: {text}", "unbuilt")
         raise CommandError(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
     return dict(payload)
 

@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -56,7 +57,8 @@ class CommandHistory:
         runs = self._runs if command else {}
         self._save(problem_kinds, runs)
         parts = command.split(" && ")
-        for part in filter(runs.__contains__, parts):
+        # A command that was run without the ones before it was bound to fail.
+        for part in takewhile(runs.__contains__, parts):
             timestamp, error, previous_kinds = runs[part]
             if error or (previous_kinds == problem_kinds and part == parts[-1]):
                 run_time = time.strftime("%H:%M", time.localtime(timestamp))

@@ -21,11 +21,13 @@ from etcd_resize.planning.assessment import (
 from etcd_resize.planning.slowness import assess_slowness
 from etcd_resize_cli.cloud import monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.diagnosis import members, outdated_role, summary
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.checks import ownership
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
@@ -134,5 +136,23 @@ def observe_cluster(
         resource_problems=resource_problems,
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
+        name=stack.name,
+        failed_resources=[
+            resource.logical_id
+            for resource in inventory.resources
+            if resource.status == "UPDATE_FAILED" and resource.type.startswith("Custom::Etcd")
+        ],
     )
+    if ownership.is_disowned(stack.parameters, stack.outputs.get("MemberList", ""), health):
+        situation = _complete_disowned_situation(account, stack, situation)
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())
+
+
+def _complete_disowned_situation(account: Account, stack: Stack, situation: Situation) -> Situation:
+    """Return the situation of a disowned cluster, with the snapshot to start from if it has no quorum."""
+    report, snapshot = ownership.discard_view_of_other_cluster(situation.report), ""
+    if not report.has_quorum:
+        with suppress(*AWS_ERRORS):  # The advice then says how to choose the snapshot.
+            names = [managed.name for managed in report.managed]
+            snapshot = ownership.choose_own_snapshot(list_snapshots(account, stack), names)
+    return replace(situation, report=report, is_disowned=True, own_snapshot=snapshot)

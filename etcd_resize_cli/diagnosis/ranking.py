@@ -12,17 +12,26 @@ from etcd_resize_cli.diagnosis.actions import (
     format_actions,
     parse_actions,
 )
-from etcd_resize_cli.diagnosis.checks import database, load, members, network, quorum, stack
+from etcd_resize_cli.diagnosis.checks import (
+    database,
+    load,
+    members,
+    network,
+    ownership,
+    packages,
+    quorum,
+    stack,
+)
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 CHECKED_KINDS = {
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "partition",
-    "downgrade", "capacity", "out-of-memory", "open-files",
+    "downgrade", "capacity", "out-of-memory", "open-files", "join",
 }  # fmt: skip
 """The kinds of problems that the checks describe in more detail than the health report does."""
-NOTICE_KINDS = {"automatic", "slow-fsync"}
+NOTICE_KINDS = {"automatic", "slow-fsync", "options"}
 """The kinds of warnings with which a cluster is still fine, unless they have a command."""
 
 
@@ -33,6 +42,9 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
     the next step.
     """
     findings = [*_run_checks(situation)]
+    if dead_end := find_dead_end(situation):
+        others = (replace(finding, actions=()) for finding in findings if finding.kind != dead_end.kind)
+        return [dead_end, *others]
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
     if warning := situation.layout_warning:
         # Its command is never the next one, because the zone that it names may still be out of order.
@@ -44,6 +56,14 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         causes = [*network.check_cluster_rules(situation)]
         return [finding if finding in causes else replace(finding, actions=()) for finding in findings]
     return [_check_actions(finding, situation) for finding in findings]
+
+
+def find_dead_end(situation: Situation) -> Finding | None:
+    """Return the finding that makes all other advice fail, including ``repair``. It names its own way out."""
+    has_quorum = situation.assessment.quorum == Quorum.PRESENT
+    return packages.find_unbuilt_functions(situation) or (
+        None if has_quorum else ownership.find_disowned_cluster(situation)
+    )
 
 
 def _run_checks(situation: Situation) -> Iterator[Finding]:
@@ -72,7 +92,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from members.check_slow_leader(situation)
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
-    yield from members.check_version_mismatch(situation)
+    yield from members.check_join_obstacles(situation)
     yield from members.check_members_to_replace(situation)
     if not situation.is_healthy:
         yield from network.check_client_rules(situation)
@@ -80,6 +100,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from load.check_memory_kills(situation)
     yield from load.check_open_files(situation)
     yield from members.check_leftover_members(situation)
+    yield from filter(None, [ownership.find_disowned_cluster(situation)])
     yield from _convert_remaining_problems(situation)
     yield from stack.check_orphaned_instances(situation)
     if situation.report_error:

@@ -57,6 +57,14 @@ class Situation:
     """The warning that the loss of one zone would cost the quorum."""
     options: str = ""
     """The user's global options, such as ``--stack``, which an advised command must repeat."""
+    name: str = ""
+    """The name of the stack."""
+    failed_resources: Sequence[str] = ()
+    """The logical IDs of the stack's custom resources whose last update or rollback has failed."""
+    is_disowned: bool = False
+    """Whether the stack has ``ExistingEndpoints``, although the cluster has no members but the stack's own."""
+    own_snapshot: str = ""
+    """The URI of the latest snapshot of the stack's own members. It is looked up only if a disowned cluster is down."""
 
     @property
     def is_changing(self) -> bool:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Credentials, DesiredMember, User
@@ -69,11 +71,16 @@ class ClusterConnection:
         """
         properties = self.settings_properties
         endpoints = [desired.identity.client_url for desired in self.desired_members]
-        endpoints += filter(None, properties["ExistingEndpoints"].split(","))
         user = None
         if properties["EtcdUser"]:
             user = User(properties["EtcdUser"], self._read_password(properties["EtcdPasswordSecret"]))
         credentials = self._find_client_credentials() if properties["Tls"] == "on" else None
+        # A former member that has started again without its data has the same cluster ID, but lists no own member.
+        if existing := [*filter(None, properties["ExistingEndpoints"].split(","))]:
+            with suppress(Refused, Retryable):
+                view = self._members_client.connect(existing, credentials, user).view()
+                if view.has_any_host(desired.identity.address for desired in self.desired_members):
+                    endpoints += existing
         return self._members_client.connect(endpoints, credentials, user)
 
     def _find_client_credentials(self) -> Credentials:

@@ -33,6 +33,7 @@ from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters
 from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
+from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation, list_stack_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
@@ -86,9 +87,11 @@ class RepairWorkflow:
         self._confirm_and_perform(diagnosis.repairs, diagnosis.permanent_loss)
         if diagnosis.permanent_loss:
             return RepairOutcome(None, self._has_acted)
+        if find_dead_end(situation := operations.observe_cluster()):
+            return RepairOutcome(situation, self._has_acted)
         self._confirm_and_perform(
             [
-                *self._plan_cluster_repairs(operations.observe_cluster()),
+                *self._plan_cluster_repairs(situation),
                 *operations.plan_certificate_renewal_retry(),
             ]
         )
@@ -126,6 +129,9 @@ class RepairWorkflow:
             yield "Any further steps depend on the result."
             return
         situation = operations.observe_cluster()
+        if dead_end := find_dead_end(situation):
+            yield f"repair cannot help, and etcd-resize status prints the way out, because {dead_end.text}."
+            return
         yield from _describe_repairs(
             [*self._plan_cluster_repairs(situation), *operations.plan_certificate_renewal_retry()]
         )

@@ -45,6 +45,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     if not upgrade_path:
         changer.echo(f"{name} runs etcd {current} already.")
+        if releases.find_version_conflict(stack.parameters.get("EtcdVersion", "").strip(), [current]):
+            requested = arguments.versions[-1] if arguments.versions else current
+            version = upgrade_checks.append_checksum_to_version_if_needed(
+                account, stack, requested, changer.echo
+            )
+            plan = "A new member could not join with the stack's EtcdVersion, so only that parameter changes."
+            changer.update(stack, {"EtcdVersion": version}, plan=plan)
         return 0
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
     upgrade_path = [

@@ -23,7 +23,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Restart,
     Subcommand,
 )
-from etcd_resize_cli.diagnosis.findings import Finding
+from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins, find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -250,12 +250,15 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def check_version_mismatch(situation: Situation) -> Iterator[Finding]:
-    """Report that new members could not join, because the running ones have a newer minor version of etcd.
+def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
+    """Report the settings with which a new member could not join.
 
-    New members get the version in the parameter ``EtcdVersion``. The mismatch arises when an upgrade fails after
-    the old members have left, because the rollback must keep the new ones.
+    The functions of release 0.8 and earlier do not report these, so an outdated ``EtcdVersion`` is also detected
+    here. It returns from a file of parameters, or when an upgrade fails after the old members have left.
     """
+    if problems := situation.report.select_problems("join"):
+        yield from (Finding.from_problem(problem, Severity.WARNING) for problem in problems)
+        return
     configured = releases.parse_version(situation.parameters.get("EtcdVersion", ""))
     versions = {member.reported.version for member in situation.assessment.members if member.is_own} - {""}
     lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")

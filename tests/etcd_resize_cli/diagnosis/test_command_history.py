@@ -100,3 +100,7 @@ def test_command_records_its_error_without_an_earlier_status(
     assert "the instance does not start" in CommandHistory(
         tmp_path / "etcd-resize/eu-west-1/c2"
     ).record_problems_and_describe_failed_fix(NO_QUORUM)
+
+
+def test_command_that_failed_without_its_prerequisite_does_not_hide_the_advice(tmp_path: Path) -> None:
+    assert not simulate_status_after_command(tmp_path, ROLLBACK_FAILED, "repair", ROLLBACK_FAILED, "denied")
