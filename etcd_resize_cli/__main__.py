@@ -9,6 +9,7 @@ import io
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from functools import cache, partial
 from itertools import pairwise
 
@@ -22,7 +23,8 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
-from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.follow_up import complete_advised_commands
 from etcd_resize_cli.manual import format_reading_hints
 from etcd_resize_cli.subcommands.help import print_topic
 from etcd_resize_cli.subcommands.parsers import (
@@ -47,6 +49,12 @@ RECORDED_COMMANDS = {
     "client",
 }
 """The commands that ``status`` can suggest. Their runs are recorded in the command history."""
+COMMANDS_WITHOUT_STACK = {"list", "role", "user_data"}
+"""The commands that do not act on one cluster."""
+DATA_COMMANDS = {"connect", "list", "logs", "role", "terraform", "user_data", "vpc"}
+DATA_OPTIONS = ("json", "parameters", "by_prefix", "prefix")
+DATA_ACTIONS = {"add", "renew"}
+"""The commands, options and actions with which standard output carries data, which must stay as it is."""
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """The error codes with which AWS rejects expired credentials."""
 EXPIRED_CREDENTIALS_MESSAGE = (
@@ -88,7 +96,7 @@ class PrintVersionAction(argparse.Action):
 
 
 @cache
-def build_parser() -> argparse.ArgumentParser:
+def build_parser() -> SuggestingParser:
     """Build the argument parser. Each subcommand is implemented by the module of its name in ``subcommands``."""
     root_parser = SuggestingParser(
         prog="etcd-resize", description="Runs etcd clusters on AWS.", parents=[build_global_options_parser()]
@@ -137,6 +145,7 @@ def build_parser() -> argparse.ArgumentParser:
     command("role", "create or update the account's service role, with which CloudFormation changes stacks")
     command("user-data", "print the UserData that an instance would get; this works offline")
     command("help", "print a page of the manual, or list the topics; this works offline")
+    root_parser.subcommand_names = tuple(subcommands.choices)
     return root_parser
 
 
@@ -162,7 +171,8 @@ def main(argv: list[str] | None = None) -> int:
         arguments = _parse_arguments(command_line or ["--help"])
         if arguments.command == "help":
             return (status := print_topic(arguments.topic))
-        return (status := _run_command_and_report_errors(arguments, command_line))
+        with ExitStack() as output_context:
+            return (status := _run_command_and_report_errors(arguments, command_line, output_context))
     except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
         return 1
     except SystemExit as system_exit:  # argparse exits after --help or an invalid option.
@@ -195,22 +205,36 @@ def _parse_arguments(command_line: list[str]) -> argparse.Namespace:
     return arguments
 
 
-def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: Sequence[str]) -> int:
+def _run_command_and_report_errors(
+    arguments: argparse.Namespace, command_line: Sequence[str], output_context: ExitStack
+) -> int:
     """Run the subcommand, and return its exit status.
 
     An expected exception is printed without a traceback, and results in the status 1. The commands in
-    ``RECORDED_COMMANDS`` are also recorded in the local command history.
+    ``RECORDED_COMMANDS`` are also recorded in the local command history. Until ``output_context``
+    is closed, each advised command gets the user's stack, region and profile.
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     # These imports load boto3, which takes a second. --help should not wait for it.
     from etcd_resize_cli.cloud import denials  # noqa: PLC0415
     from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
+    from etcd_resize_cli.samconfig import selection  # noqa: PLC0415
 
     denials.reset()
     try:
+        needs_stack = arguments.command not in COMMANDS_WITHOUT_STACK
+        arguments = selection.resolve_global_options(arguments, needs_stack=needs_stack)
+        output_context.enter_context(
+            complete_advised_commands(
+                arguments, build_parser().subcommand_names, is_stdout_data=_prints_data(arguments)
+            )
+        )
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
+        with suppress(CommandError):  # No region is configured, which the subcommand reports.
+            if needs_stack and (note := selection.describe_other_targets(arguments, name, account.region)):
+                print(note, file=sys.stderr)
         if arguments.command in RECORDED_COMMANDS:
             record_run = partial(command_history.record_command_run, account, name, command_line)
         record_run("")
@@ -220,14 +244,20 @@ def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: 
         denials.warn_about_skipped_steps()
         record_run(text := denials.format_denial(error) or _format_error(error))
         print(text, file=sys.stderr)
-        options = format_global_options(arguments)
-        if "etcd-resize " in text and "--stack" not in text and options not in text:
-            print(f"Add {options} to this command, too.", file=sys.stderr)
         for hint in format_reading_hints(text):
             print(hint, file=sys.stderr)
         return 1
     denials.warn_about_skipped_steps()
     return status
+
+
+def _prints_data(arguments: argparse.Namespace) -> bool:
+    """Return whether the command prints data to standard output, rather than messages."""
+    return (
+        arguments.command in DATA_COMMANDS
+        or getattr(arguments, "action", "") in DATA_ACTIONS
+        or any(getattr(arguments, option, None) for option in DATA_OPTIONS)
+    )
 
 
 def _format_error(error: BaseException) -> str:
@@ -250,7 +280,7 @@ def _format_error(error: BaseException) -> str:
         case OSError(filename=str() as file):
             text = f"cannot use {file}: {error.strerror}"
         case KeyboardInterrupt():
-            text = "interrupted. Operations that have started in AWS continue: run etcd-resize status"
+            text = text or "interrupted. Operations that have started in AWS continue: run etcd-resize status"
     return text
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 from argparse import Namespace
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,9 +28,18 @@ from etcd_resize_cli.cloud.stacks import (
     require_cluster_stack,
     require_updatable,
 )
-from etcd_resize_cli.deployment import existing_cluster, hcl, parameters, preflight, preview, release_template
-from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.deployment import (
+    existing_cluster,
+    parameters,
+    preflight,
+    preview,
+    release_template,
+    risks,
+)
+from etcd_resize_cli.deployment.drift import Drift
+from etcd_resize_cli.deployment.failure_report import describe_disabled_rollback, explain_last_failure
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.prompt import announce_risks
 
 STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
 NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")
@@ -56,7 +66,7 @@ class StackChanger:
     dry_run: bool = False
     """Whether to print a preview instead of changing the stack."""
     arguments: Namespace | None = None
-    """The user's parsed command line, from which an error message derives a corrected command."""
+    """The user's parsed command line, which has ``--yes`` and the samconfig file, or None for a repair."""
     enforce_quota: bool = True
     """Whether to refuse a change that exceeds the vCPU quota. A repair only prints a warning."""
     cleanup_timeout: float = math.inf
@@ -65,6 +75,10 @@ class StackChanger:
     def echo(self, text: str) -> None:
         """Print a progress message for the user."""
         self.console.print(text)
+
+    def announce(self, descriptions: Iterable[str]) -> None:
+        """Warn about risks, and give a user at a terminal time to cancel. Raise CommandError if they do."""
+        announce_risks(descriptions, wait=not (self.dry_run or getattr(self.arguments, "yes", False)))
 
     def deploy(
         self, upload: Callable[[], str], requested: Mapping[str, str], declared: Collection[str]
@@ -80,6 +94,7 @@ class StackChanger:
             image_parameter.require_image_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
             self._print_join_warnings({**stack.parameters, **requested})
+            self.announce(risks.describe_risks(stack, requested))
             return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
         self.echo(
             f"{self.name} is a new stack, in the account {self.account.account_id}"
@@ -109,13 +124,20 @@ class StackChanger:
         return self._apply_change_set(None, requested, declared, {**options, "TemplateURL": url})
 
     def update(
-        self, stack: Stack, requested: Mapping[str, str], assignments: Sequence[str] = (), *, plan: str = ""
+        self,
+        stack: Stack,
+        requested: Mapping[str, str],
+        assignments: Sequence[str] = (),
+        *,
+        plan: str = "",
+        is_announced: bool = False,
     ) -> Stack | None:
         """Update the stack's parameters, and keep its current template. Return the stack, or None after a dry run.
 
         ``assignments`` are further parameters in the form ``NAME=VALUE``. The message ``plan`` is printed before
-        the update starts, provided that there is something to change and AWS accepts the change set. Raise
-        CommandError if a preflight check or the update fails.
+        the update starts, provided that there is something to change and AWS accepts the change set.
+        ``is_announced`` says that the caller has announced the risks. Raise CommandError if a preflight check or the
+        update fails.
         """
         summary = self.account.client("cloudformation").get_template_summary(StackName=stack.id)
         declared = {
@@ -125,6 +147,8 @@ class StackChanger:
         requested = {**parameters.parse_assignments(assignments, declared), **requested}
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
+        if not is_announced:
+            self.announce(risks.describe_risks(stack, requested))
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
     def _print_join_warnings(self, values: Mapping[str, str]) -> None:
@@ -217,6 +241,8 @@ class StackChanger:
         """
         client = self.account.client("cloudformation")
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
+        if stack and (advice := describe_disabled_rollback(stack)):
+            self.echo(advice)
         change_set = client.create_change_set(
             StackName=self.name,
             ChangeSetName=f"etcd-resize-{time.time_ns()}",
@@ -242,18 +268,19 @@ class StackChanger:
                 self._set_termination_protection(stack)
                 return stack
             raise CommandError(reason) from error
-        if plan:
-            self.echo(plan)
-        if stack and (warning := hcl.format_drift_warning(self.name, stack.parameters, requested, request)):
-            self.echo(warning)
+        before = stack.parameters if stack else {}
+        drift = Drift.from_update(self.name, before, requested)
+        for text in filter(None, (plan, *drift.describe_for_terraform(request))):
+            self.echo(text)
         if self.dry_run:
             self._print_preview_and_delete_change_set(
                 pending_stack,
                 change_set["Id"],
-                stack.parameters if stack else {},
+                before,
                 requested,
                 uploaded="TemplateURL" in template,
             )
+            self._print_samconfig_drift(drift)
             return None
         watcher = StackWatcher(self.account, pending_stack, self.console)
         try:
@@ -264,22 +291,40 @@ class StackChanger:
             raise CommandError(
                 f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
             ) from error
-        self._wait_for_success(watcher, pending_stack)
+        self._wait_for_success(watcher, pending_stack, drift)
         self._set_termination_protection(pending_stack)
         updated_stack = get_cluster_stack(self.account, pending_stack.id)
         if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
             self.echo(f"Warning: {warnings}")
         return updated_stack
 
-    def _wait_for_success(self, watcher: StackWatcher, stack: Stack) -> None:
-        """Wait until the stack operation has succeeded, and raise CommandError if it fails."""
-        if (status := watcher.wait_for_completion(self.cleanup_timeout)) == UPDATE_CLEANUP_STATUS:
+    def _print_samconfig_drift(self, drift: Drift) -> None:
+        for warning in drift.describe_for_samconfig(self.arguments or Namespace(), self.account.region):
+            print(warning, file=sys.stderr)
+
+    def _wait_for_success(self, watcher: StackWatcher, stack: Stack, drift: Drift) -> None:
+        """Wait until the stack operation has succeeded, and raise CommandError if it fails.
+
+        Print the line to commit unless the operation has failed. After Ctrl-C, the operation continues.
+        """
+        try:
+            status = watcher.wait_for_completion(self.cleanup_timeout)
+        except KeyboardInterrupt as interruption:
+            self._print_samconfig_drift(drift)
+            if stack.status == REVIEW_STATUS:  # A creation cannot be cancelled.
+                raise
+            raise KeyboardInterrupt(
+                "interrupted, but CloudFormation continues the update: run etcd-resize status. To cancel the update"
+                f" and roll it back, run aws cloudformation cancel-update-stack --stack-name {self.name}"
+            ) from interruption
+        if status == UPDATE_CLEANUP_STATUS:
             self.echo(
                 "The update has succeeded. CloudFormation is still deleting the old instances, and accepts no other"
                 " change until it has finished. etcd-resize status shows what it is waiting for."
             )
         elif status not in SUCCESS_STATUSES:
             raise CommandError(explain_last_failure(self.account, stack.id))
+        self._print_samconfig_drift(drift)
 
     def _set_termination_protection(self, stack: Stack) -> None:
         """Set termination protection if the user asked for it. A change set cannot include this setting."""

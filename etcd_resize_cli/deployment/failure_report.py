@@ -12,6 +12,7 @@ from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 
 
@@ -20,6 +21,16 @@ def explain_last_failure(account: Account, stack: str) -> str:
     failures = find_last_failures(account.client("cloudformation"), stack)
     explanation = format_failures(failures) or f"nothing has failed in the stack {stack}"
     return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
+
+
+def describe_disabled_rollback(stack: Stack) -> str:
+    """Return the way out for a stack whose update has failed without a rollback, or else an empty string."""
+    if stack.status != "UPDATE_FAILED":
+        return ""
+    return (
+        "The last update had its rollback disabled, so it is half done. To roll it back, run aws cloudformation"
+        f" rollback-stack --stack-name {stack.name}"
+    )
 
 
 def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:

@@ -7,8 +7,6 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
-
 MANAGED_BY_PARAMETER, MANAGED_BY_TERRAFORM = "ManagedBy", "terraform"
 """The name and the value of the parameter that marks a stack as managed by Terraform."""
 TERRAFORM_DELETE_WARNING = (
@@ -58,27 +56,9 @@ def render_configuration(
     return text + (IMPORT_TEMPLATE.format(name=name, identity=stack_id) if stack_id else "")
 
 
-def format_drift_warning(
-    name: str, before: Mapping[str, str], requested: Mapping[str, str], request: Mapping[str, Any]
-) -> str:
-    """Return a warning if Terraform's next apply would undo this change, or an empty string otherwise.
-
-    ``before`` and ``requested`` are the current and the new parameters. ``request`` holds the other changes, with
-    the same keys as a CreateChangeSet request.
-    """
-    if {before.get(MANAGED_BY_PARAMETER), requested.get(MANAGED_BY_PARAMETER, MANAGED_BY_TERRAFORM)} != {
-        MANAGED_BY_TERRAFORM
-    }:
-        return ""
-    # Resetting the parameter for automatic replacements replaces no member, so it needs no warning.
-    changed = {
-        key: value
-        for key, value in requested.items()
-        if key != AUTOMATIC_REPLACEMENT_PARAMETER and value != before.get(key)
-    }
-    lines = _format_assignments(_build_resource_arguments(request, changed))
-    warning = f"Warning: Terraform manages {name}, and its next apply will undo this change. To keep it, set:"
-    return "\n".join([warning, *lines]) if lines else ""
+def format_changed_arguments(request: Mapping[str, Any], parameters: Mapping[str, str]) -> list[str]:
+    """Return the lines of the resource that set these parameters, and the options of a CreateChangeSet request."""
+    return _format_assignments(_build_resource_arguments(request, parameters))
 
 
 def _build_resource_arguments(request: Mapping[str, Any], parameters: Mapping[str, str]) -> dict[str, Any]:

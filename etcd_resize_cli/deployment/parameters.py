@@ -24,7 +24,7 @@ def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -
         if not equals:
             problems.append(f"{assignment!r} has no value: type NAME=VALUE, like ClusterSize=3")
         elif name not in declared:
-            problems.append(f"there is no parameter {name}{_suggest_similar_name(name, declared)}")
+            problems.append(describe_unknown_name(name, declared))
         elif name in values:
             problems.append(f"{name} is there twice")
         else:
@@ -56,11 +56,12 @@ def _rejoin_split_lists(arguments: Iterable[str]) -> list[str]:
     return joined
 
 
-def _suggest_similar_name(name: str, names: Iterable[str]) -> str:
-    """Return a "do you mean" suffix for a misspelled name, or an empty string if no name is similar."""
+def describe_unknown_name(name: str, names: Iterable[str]) -> str:
+    """Say that there is no parameter of this name, and suggest one of ``names`` if it is similar."""
     by_lowercase = {name.lower(): name for name in names}
     close_matches = get_close_matches(name.lower(), by_lowercase, n=1)
-    return f": do you mean {by_lowercase[close_matches[0]]}?" if close_matches else ""
+    suggestion = f": do you mean {by_lowercase[close_matches[0]]}?" if close_matches else ""
+    return f"there is no parameter {name}{suggestion}"
 
 
 def _normalize_value(value: str, parameter_type: str) -> str:

@@ -18,7 +18,9 @@ from etcd_resize_cli.errors import CommandError
 
 HISTORY_RETENTION_SECONDS = 3600.0
 """How long a run is remembered. After this time, the same problem may have a new cause."""
-_IGNORED_OPTIONS_PATTERN = re.compile(r" --(?:stack|region|profile)[ =]\S+| --yes\b")
+_IGNORED_OPTIONS_PATTERN = re.compile(
+    r" --(?:stack|stack-name|region|profile|config-env|config-file)[ =]\S+| --yes\b"
+)
 
 
 class CommandHistory:

@@ -33,7 +33,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(f"{name} already owns its cluster, so there is nothing to adopt.")
         return 0
     changer, _ = choose_service_role_and_prepare_stack(
-        StackChanger(account, name, create_console(), dry_run=arguments.dry_run)
+        StackChanger(account, name, create_console(), dry_run=arguments.dry_run, arguments=arguments)
     )
     Adoption(changer, stack, needs_confirmation=not arguments.yes, accepts_risks=arguments.force).run()
     return 0

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import dataclasses
 
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
+from etcd_resize_cli.samconfig.selection import read_chosen_environment
 from etcd_resize_cli.subcommands.options import (
     add_parameter_arguments,
     add_stack_change_options,
@@ -22,6 +27,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
-    """Create the stack, or update it to the release that is installed with this command."""
-    upload_and_deploy(build_stack_changer(account, name, arguments), arguments.words)
+    """Create the stack, or update it to the release that is installed with this command.
+
+    With a samconfig file, also use its parameters, role, tags and SNS topics. The command line takes precedence.
+    """
+    changer, configured = build_stack_changer(account, name, arguments), {}
+    if environment := read_chosen_environment(arguments):
+        configured = environment.parse_setting(OVERRIDES_KEY, _parse_declared_overrides)
+        changer = dataclasses.replace(
+            changer,
+            role=changer.role or environment.get_text("role_arn"),
+            tags={**environment.parse_setting("tags", values.parse_tags), **changer.tags},
+            topics=changer.topics or environment.parse_setting("notification_arns", values.parse_words),
+        )
+    upload_and_deploy(changer, arguments.words, configured)
     return 0
+
+
+def _parse_declared_overrides(setting: object) -> dict[str, str]:
+    """Parse ``parameter_overrides``, and reject a misspelled name, which sam would ignore."""
+    overrides, declared = values.parse_overrides(setting), release_template.get_parameter_types()
+    if unknown := [name for name in overrides if name not in declared]:
+        raise ValueError("; ".join(parameters.describe_unknown_name(name, declared) for name in unknown))
+    return overrides

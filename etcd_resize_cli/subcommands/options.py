@@ -24,9 +24,9 @@ def add_vpc_argument(command: argparse.ArgumentParser) -> None:
     command.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
 
 
-def add_yes_option(command: argparse.ArgumentParser) -> None:
-    """Add the option ``--yes``, which skips the confirmation."""
-    command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+def add_yes_option(command: argparse.ArgumentParser, text: str = "do not ask for confirmation") -> None:
+    """Add the option ``--yes``, which skips the confirmation. ``text`` is its help."""
+    command.add_argument("--yes", action="store_true", help=text)
 
 
 def add_recovery_options(command: argparse.ArgumentParser) -> None:
@@ -75,6 +75,7 @@ def add_stack_change_options(command: argparse.ArgumentParser) -> None:
 
     The role, the tags, the SNS topics and the termination protection remain set on the stack after the command.
     """
+    add_yes_option(command, "neither ask for confirmation nor wait before a risky action")
     command.add_argument(
         "--dry-run", action="store_true", help="only print what would change, and what it would cost"
     )

@@ -10,9 +10,15 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn
 
+SHORTEST_CONFIG_ABBREVIATION = "--con"
+"""A shorter abbreviation never means ``--config-env`` or ``--config-file``, because scripts use it for ``--compact``,
+``--check`` or ``--certificate``."""
+
 
 class SuggestingParser(argparse.ArgumentParser):
     """An argument parser that responds to a typo with the closest choice, instead of listing all choices."""
+
+    subcommand_names: tuple[str, ...] = ()
 
     def error(self, message: str) -> NoReturn:
         """Print the error and exit. If an invalid choice resembles a valid one, suggest the valid one."""
@@ -20,6 +26,15 @@ class SuggestingParser(argparse.ArgumentParser):
         if typo and (close_matches := get_close_matches(typo[1], re.findall(r"[\w-]+", typo[2]), n=1)):
             message = f"there is no {typo[1]}: do you mean {close_matches[0]}?"
         super().error(message)
+
+    def _get_option_tuples(self, option_string: str) -> list[Any]:
+        """Return the options that an abbreviation can mean. argparse has no public API to restrict them."""
+        return [
+            match
+            for match in super()._get_option_tuples(option_string)
+            if option_string.startswith(SHORTEST_CONFIG_ABBREVIATION)
+            or not match[1].startswith(SHORTEST_CONFIG_ABBREVIATION)
+        ]
 
 
 class SubcommandParser(SuggestingParser):
@@ -54,6 +69,16 @@ def build_global_options_parser() -> argparse.ArgumentParser:
     common.add_argument("--stack", "--stack-name", help="the name of the stack (default: etcd)")
     common.add_argument("--region", help="the AWS region (default: that of the AWS CLI)")
     common.add_argument("--profile", help="the profile of the AWS CLI")
+    common.add_argument(
+        "--config-env",
+        metavar="NAME",
+        help="use the stack, region and profile of this environment of samconfig; deploy also uses its parameters",
+    )
+    common.add_argument(
+        "--config-file",
+        metavar="FILE",
+        help="the samconfig file (default: that of the current folder); alone, it selects the environment default",
+    )
     return common
 
 

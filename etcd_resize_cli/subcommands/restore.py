@@ -20,11 +20,11 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.samconfig.selection import read_chosen_environment
 from etcd_resize_cli.subcommands.options import (
     add_parameter_arguments,
     add_recovery_options,
     add_stack_change_options,
-    add_yes_option,
 )
 from etcd_resize_cli.subcommands.stack_changes import (
     build_stack_changer,
@@ -52,7 +52,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(*abbreviations, dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     add_parameter_arguments(parser, "ClusterSize=3")
     add_recovery_options(parser)
-    add_yes_option(parser)
     add_stack_change_options(parser)
 
 
@@ -90,6 +89,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )
+    risk = (
+        f"there is no cluster {name} in {account.region}, so this restore creates a new stack of that name."
+    )
+    if environment := read_chosen_environment(arguments):
+        risk += (
+            f" It does not get the parameters in {environment.file}: add those that it needs as NAME=VALUE."
+        )
+    changer.announce([risk])
     upload_and_deploy(changer, assignments)
     if not arguments.dry_run:
         for line in client_advice.describe_remaining_client_steps(lease_summary):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
@@ -15,10 +15,15 @@ from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis import summary
 
 
-def upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None:
-    """Validate the ``NAME=VALUE`` parameters, upload the release, and create or update the stack."""
+def upload_and_deploy(
+    changer: StackChanger, assignments: Sequence[str], configured: Mapping[str, str] | None = None
+) -> None:
+    """Validate the ``NAME=VALUE`` parameters, upload the release, and create or update the stack.
+
+    ``configured`` holds the parameters of a samconfig file. The ``assignments`` take precedence over them.
+    """
     declared = release_template.get_parameter_types()
-    requested = parameters.parse_assignments(assignments, declared)
+    requested = {**(configured or {}), **parameters.parse_assignments(assignments, declared)}
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
     changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
 

@@ -100,7 +100,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(change)
     if summary.is_failed_status(stack.status):
-        print(failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}"))
+        reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
+        print(*filter(None, (reasons, failure_report.describe_disabled_rollback(stack))), sep="\n")
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.instances), sep="\n")
         notes = (

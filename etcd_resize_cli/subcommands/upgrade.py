@@ -12,6 +12,7 @@ from etcd_resize_cli.cloud.stacks import (
 )
 from etcd_resize_cli.deployment import (
     replacement,
+    risks,
     upgrade_checks,
     versions,
 )
@@ -64,10 +65,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     if warning := releases.describe_untested_version(upgrade_path[-1].lower()):
         changer.echo(f"Warning: {warning}")
+    changer.announce(risks.describe_upgrade_risk(stack, upgrade_path[-1]))
     for number, version in enumerate(upgrade_path, 1):
         plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
         changed = {"EtcdVersion": version, **replacement.build_replacement_parameters(account, stack, ())}
-        updated = changer.update(stack, changed, plan=plan)
+        updated = changer.update(stack, changed, plan=plan, is_announced=True)
         if updated is None:  # A dry run previews only the first step.
             break
         stack = updated

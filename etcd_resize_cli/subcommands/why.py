@@ -27,6 +27,8 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
         print("A later change has succeeded, so this failure is resolved:")
     report = failure_report.format_failures(failures) or "Nothing has failed."
     print(report, *format_reading_hints(report), sep="\n")
+    if rollback_advice := failure_report.describe_disabled_rollback(stack):
+        print(rollback_advice)
     if not stack.was_created and (
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):

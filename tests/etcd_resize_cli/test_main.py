@@ -50,7 +50,7 @@ def test_typo_error_includes_a_suggestion(
     assert answer in capsys.readouterr().err
 
 
-def test_error_message_reminds_to_repeat_the_stack_option(
+def test_command_in_an_error_message_addresses_the_same_stack(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fail_status(*_: object) -> int:
@@ -58,7 +58,7 @@ def test_error_message_reminds_to_repeat_the_stack_option(
 
     monkeypatch.setattr(status_command, "run", fail_status)
     assert main(["status", "--stack", "staging"]) == 1
-    assert capsys.readouterr().err.endswith("repair\nAdd --stack staging to this command, too.\n")
+    assert capsys.readouterr().err == "it failed: run etcd-resize --stack staging repair\n"
 
 
 def test_refusal_by_a_function_is_not_reported_as_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,3 +191,12 @@ def test_boto3_errors_include_advice(
 def test_released_abbreviations_of_profile_keep_working(words: list[str]) -> None:
     arguments = build_parser().parse_args(["restore", "s3://bucket/monday.db", *words])
     assert (arguments.profile, arguments.prefix) == ("prod", None)
+
+
+@pytest.mark.parametrize(
+    ("typed", "option"),
+    [("defragment --co", "compact"), ("snapshot --c", "check"), ("user add a --root --c", "certificate")],
+)
+def test_released_abbreviations_do_not_compete_with_the_config_options(typed: str, option: str) -> None:
+    arguments = build_parser().parse_args([*typed.split(), "--config-e", "prod"])
+    assert (getattr(arguments, option), arguments.config_env) == (True, "prod")

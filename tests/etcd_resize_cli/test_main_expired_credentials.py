@@ -29,4 +29,4 @@ def test_expired_credentials_are_not_reported_as_a_failed_change(
     assert command.main(["delete", "--region", "eu-west-1"]) == 1
     printed = capsys.readouterr().err
     assert "sign in again" in printed
-    assert "run etcd-resize status" in printed
+    assert "run etcd-resize --region eu-west-1 status" in printed

@@ -195,7 +195,8 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
         ["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"]
     )
     (advised,) = re.findall(
-        "run (etcd-resize client add .*)", desk.run_commands(["! etcd-resize client renew later"])
+        r"run (etcd-resize --stack \S+ client add .*)",
+        desk.run_commands(["! etcd-resize client renew later"]),
     )
     desk.run_commands([f"{advised} --folder later"])
     assert "client later" in desk.run_commands(["! etcd-resize client renew k8s --folder later"])

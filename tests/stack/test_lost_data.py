@@ -67,7 +67,10 @@ def assert_stopped_cluster_is_not_deleted(world: World, desk: DocShell) -> None:
 
     wait_until(try_stop_instance, "EC2 stops it")
     printed = desk.run_commands(["! etcd-resize delete"], answers=f"{world.stack}\n")
-    assert (f"Run etcd-resize restart {world.stack}-1" in printed, "Type the name" in printed) == (
+    assert (
+        f"Run etcd-resize --stack {world.stack} restart {world.stack}-1" in printed,
+        "Type the name" in printed,
+    ) == (
         True,
         False,
     )

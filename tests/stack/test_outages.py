@@ -396,7 +396,7 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     assert night.world.status == "UPDATE_ROLLBACK_FAILED"
 
     assert night.follow_advice() == ["etcd-resize role && etcd-resize repair"]
-    _, last_failure = night.run_status().split("etcd-resize repair was run at")
+    _, last_failure = night.run_status().split("etcd-resize --stack night repair was run at")
     assert "is not authorized to perform: ec2:DescribeVpcs" in last_failure
 
     iam.delete_role_policy(**policy)

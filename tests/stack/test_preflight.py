@@ -120,7 +120,7 @@ def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_end
     assert command.main(["--stack", "fresh", "why"]) == 0
     why = capsys.readouterr().out
     assert "Running On-Demand Standard instances" in why
-    assert "run etcd-resize deploy, which prints a command" in why
+    assert "run etcd-resize --stack fresh deploy, which prints a command" in why
     assert "is left. It has no snapshot" in why
     world.delete()
 

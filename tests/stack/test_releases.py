@@ -238,7 +238,10 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
     # An instance of release 0.2 has no agent. The restore stops it, and starts the snapshot on a new instance.
     if FIRST_RELEASE < release.number < "0.5":
         printed = desk.run_commands([f"! {restore}"], answers=f"{world.stack}\n")
-        assert ("run etcd-resize replace --all" in printed, "Type the name" in printed) == (True, False)
+        assert (
+            f"run etcd-resize --stack {world.stack} replace --all" in printed,
+            "Type the name" in printed,
+        ) == (True, False)
         desk.run_commands(["etcd-resize replace --all"])
     printed = desk.run_commands([restore], answers=f"{world.stack}\n").partition("Type the name")[0]
     assert ("is taken while clients still write" in printed) == (release.number in {FIRST_RELEASE, "0.5.0"})

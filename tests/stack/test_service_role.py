@@ -45,7 +45,9 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     desk = DocShell(world, tmp_path / "desk")
 
     create_old_role(playground)
-    with pytest.raises(AssertionError, match=r"older than this release, .*: run etcd-resize role"):
+    with pytest.raises(
+        AssertionError, match=f"older than this release, .*: run etcd-resize --stack {STACK_NAME} role"
+    ):
         desk.run_commands(["etcd-resize deploy ClusterSize=3"])
     desk.run_commands(["etcd-resize role"])
     delete_role_by_hand(playground)

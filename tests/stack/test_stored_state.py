@@ -60,7 +60,9 @@ def test_emptied_bucket_blocks_changes_and_deletion_until_it_is_repaired(
         assert objects.keys() == set(), "nothing was written in place of what is missing"
         for command in ("snapshot", "status"):
             printed = desk.run_commands([f"! etcd-resize {command}"])
-            assert "forgotten/stacks/forgotten/state.json: run etcd-resize repair" in printed
+            assert (
+                "forgotten/stacks/forgotten/state.json: run etcd-resize --stack forgotten repair" in printed
+            )
         assert "undelete forgotten/" in desk.run_commands(REPAIR_COMMANDS)
         assert objects.keys() >= before
         assert "nothing to repair" in desk.run_commands(REPAIR_COMMANDS)
@@ -108,7 +110,9 @@ def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
                 objects.delete_all_versions(*destroyed)
             assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
             assert "run etcd-resize repair" in world.failure_reason
-            assert "run etcd-resize repair, which continues" in desk.run_commands(["! etcd-resize resize 2"])
+            assert f"run etcd-resize --stack {world.stack} repair, which continues" in desk.run_commands(
+                ["! etcd-resize resize 2"]
+            )
             assert "halfway is fine" in desk.run_commands(REPAIR_COMMANDS)
             assert world.status == "UPDATE_ROLLBACK_COMPLETE"
             assert world.list_member_names() == ["halfway-1"]

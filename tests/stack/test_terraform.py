@@ -89,7 +89,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     require_etcd(newer)
     world = World(playground, "etcd")
     first = TerraformConfiguration(world, tmp_path / "first")
-    with pytest.raises(AssertionError, match="run etcd-resize role"):
+    with pytest.raises(AssertionError, match=r"run etcd-resize --stack \S+ role"):
         first.desk.run_commands([GENERATE_COMMAND])
     first.desk.run_commands([ROLE_COMMAND, GENERATE_COMMAND])
     assert RESOURCE_ID_PATTERN.sub("", first.text) == RESOURCE_ID_PATTERN.sub("", DOCUMENTED_CONFIGURATION), (

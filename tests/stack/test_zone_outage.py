@@ -185,7 +185,7 @@ def test_automatic_replacement_does_not_block_a_move(
         terminate_and_wait_for_healing(2, "UPDATE_ROLLBACK_COMPLETE")
         output, command = run_failing_status(shell)
         assert command == "etcd-resize --stack moves replace moves-2 --zone us-east-1a", output
-        assert "etcd-resize replace moves-2 InstanceType=t4g.medium" in output
+        assert "etcd-resize --stack moves replace moves-2 InstanceType=t4g.medium" in output
         shell.deploy([command])
 
     with world.inject_fault("never-boot"):

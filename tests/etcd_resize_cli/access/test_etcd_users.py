@@ -104,6 +104,6 @@ def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
     assert manager.secrets == {"db": events[0]["password"]}
     printed = capsys.readouterr()
     assert manager.secrets["db"] not in printed.out + printed.err
-    assert "aws secretsmanager get-secret-value --secret-id db " in printed.err
+    assert "aws --region eu-west-1 secretsmanager get-secret-value --secret-id db " in printed.err
     assert main(["user", "add", "taken", "--prefix", "/x/", "--secret", "other"]) == 1
     assert [*manager.secrets] == ["db"]

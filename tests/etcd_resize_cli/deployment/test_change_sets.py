@@ -7,19 +7,23 @@ from __future__ import annotations
 
 import io
 from datetime import UTC, datetime
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
+from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, find_stack
-from etcd_resize_cli.deployment import replacement
+from etcd_resize_cli.deployment import change_sets, replacement, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import restore as restore_command
@@ -279,7 +283,9 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"EtcdVersion": "3.5.36"})
     updates = list[tuple[dict[str, str], str]]()
     changer = SimpleNamespace(
-        echo=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
+        echo=lambda _: None,
+        announce=list,
+        update=lambda _, parameters, plan, **__: updates.append((parameters, plan)),
     )
     monkeypatch.setattr(upgrade_command.upgrade_checks, "fetch_health_report", lambda *_: parse_report({}))
     monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
@@ -332,3 +338,65 @@ def test_concurrent_deployment_is_reported(
     monkeypatch.setattr(cloud, "execute_change_set", execute)
     with pytest.raises(CommandError, match="nothing was changed, because another change of etcd has begun"):
         deploy_new_stack(cloud, VpcId="vpc-1")
+
+
+@pytest.mark.parametrize(
+    ("typed", "waits"),
+    [
+        ("resize 1", [True]),
+        ("resize 2 --yes", [False]),
+        ("resize 1 --dry-run", [False]),
+        ("resize 3", []),
+        ("deploy ClusterSize=1", [True]),
+        ("upgrade 3.7.4", [True]),
+        ("restore s3://bucket/last.db --stack typo", [True]),
+    ],
+)
+def test_risky_action_is_announced_once_and_before_any_change(
+    typed: str, waits: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outputs = {"EtcdVersion": "3.5.16", "ClientEndpoints": ""}
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {"ClusterSize": "5"}, outputs)
+    arguments, calls = build_parser().parse_args(typed.split()), list[object]()
+    subcommand = load_subcommand(arguments.command)
+    for target, name, fake in (
+        (change_sets, "announce_risks", lambda risks, wait: calls.extend(wait for _ in risks)),
+        (StackChanger, "_apply_change_set", lambda *_: calls.append("change") or stack),  # type: ignore[func-returns-value]
+        (StackChanger, "_find_deployable_stack", lambda _: None if "stack" in arguments else stack),
+        (service_roles, "choose_service_role_and_prepare_stack", lambda *given: (*given, {})[:2]),
+        (uploads, "upload_release", lambda *_: "https://template"),
+        (release_files, "get_or_build_release_folder", lambda: None),
+        (replacement, "build_replacement_parameters", lambda *_: {}),
+        (upgrade_command.upgrade_checks, "check_v2_api_unused", lambda *_: None),
+        (restore_command, "find_stack", lambda *_: None),
+    ):
+        monkeypatch.setattr(target, name, fake)
+    monkeypatch.setattr(subcommand, "get_cluster_stack", lambda *_: stack, raising=False)
+    subcommand.run(cast("Account", FakeCloudFormation("DELETE_COMPLETE")), "etcd", arguments)
+    assert calls[: len(waits)] == waits
+    assert set(calls[len(waits) :]) == {"change"}
+
+
+@pytest.mark.parametrize(
+    ("outcome", "error", "has_line"),
+    [("UPDATE_ROLLBACK_COMPLETE", CommandError, False), (KeyboardInterrupt, KeyboardInterrupt, True)],
+)
+def test_line_to_commit_is_printed_after_ctrl_c_but_not_after_a_rollback(
+    outcome: object,
+    error: type[BaseException],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    *,
+    has_line: bool,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("samconfig.toml").write_text(
+        '[a.deploy.parameters]\nstack_name = "etcd"\nparameter_overrides = "ClusterSize=5"', encoding="utf-8"
+    )
+    monkeypatch.setattr(StackWatcher, "wait_for_completion", Mock(side_effect=[outcome]))
+    monkeypatch.setattr(change_sets, "explain_last_failure", lambda *_: "it failed")
+    changer = StackChanger(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", Console())
+    with pytest.raises(error, match="cancel-update-stack --stack-name etcd$" if has_line else "it failed"):
+        changer.deploy(upload, {"ClusterSize": "7"}, DECLARED_PARAMETERS)
+    assert ('parameter_overrides = ["ClusterSize=7"]' in capsys.readouterr().err) == has_line

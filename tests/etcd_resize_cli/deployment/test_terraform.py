@@ -14,7 +14,8 @@ import pytest
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import hcl, service_roles, terraform
+from etcd_resize_cli.deployment import service_roles, terraform
+from etcd_resize_cli.deployment.drift import Drift
 from etcd_resize_cli.errors import CommandError
 
 if TYPE_CHECKING:
@@ -42,7 +43,9 @@ ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_minimum_role_re
 def test_no_warning_for_change_that_terraform_apply_would_not_revert(
     before: dict[str, str], requested: dict[str, str]
 ) -> None:
-    assert hcl.format_drift_warning("etcd", before, requested, {"UsePreviousTemplate": True}) == ""
+    assert not [
+        *Drift.from_update("etcd", before, requested).describe_for_terraform({"UsePreviousTemplate": True})
+    ]
 
 
 def test_warning_lists_each_changed_line_and_escapes_interpolation() -> None:
@@ -51,9 +54,9 @@ def test_warning_lists_each_changed_line_and_escapes_interpolation() -> None:
         "RoleARN": "arn:role",
         "Tags": [{"Key": "for", "Value": '${a} %{b} "c"'}],
     }
-    assert hcl.format_drift_warning(
-        "etcd", TERRAFORM_STACK_PARAMETERS, {"ClusterSize": "5", "ClusterName": "007"}, request
-    ).splitlines()[1:] == [
+    drift = Drift.from_update("etcd", TERRAFORM_STACK_PARAMETERS, {"ClusterSize": "5", "ClusterName": "007"})
+    (warning,) = drift.describe_for_terraform(request)
+    assert warning.splitlines()[1:] == [
         '  template_url = "https://new"',
         '  iam_role_arn = "arn:role"',
         "  parameters = {",

@@ -45,7 +45,7 @@ def run_upgrade(
     monkeypatch.setattr(
         upgrade_command,
         "build_changer_with_role",
-        lambda *_: SimpleNamespace(echo=messages.append, update=update),
+        lambda *_: SimpleNamespace(echo=messages.append, announce=list, update=update),
     )
     monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {"Members": "green"})
     assert (

@@ -1,0 +1,41 @@
+"""Describe the stack changes that the command announces before it makes them. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from etcd_resize.etcd import releases
+from etcd_resize_cli.cloud.stacks import Stack
+
+SMALLEST_REDUNDANT_SIZE = 3
+"""The smallest number of members that keeps its quorum after the loss of one."""
+
+
+def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
+    """Yield a description of each risk that an update of a stack to the ``requested`` parameters has."""
+    old_size, new_size = stack.parameters.get("ClusterSize", ""), requested.get("ClusterSize", "")
+    if (
+        old_size.isdecimal()
+        and new_size.isdecimal()
+        and int(new_size) < min(int(old_size), SMALLEST_REDUNDANT_SIZE)
+    ):
+        has_others = {**stack.parameters, **requested}.get("ExistingEndpoints")
+        yield (
+            f"{stack.name} shrinks from {old_size} members to {new_size}, which leaves no redundancy"
+            f"{' within the stack' if has_others else ': the cluster stops if one member fails'}."
+        )
+    if requested.get("EtcdVersion") != stack.parameters.get("EtcdVersion"):
+        yield from describe_upgrade_risk(stack, requested.get("EtcdVersion", ""))
+
+
+def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
+    """Yield a description if ``version`` belongs to a newer minor version of etcd than the stack runs."""
+    running, target = map(
+        releases.parse_version, (stack.outputs.get("EtcdVersion", ""), version.strip().lower())
+    )
+    if running and target and target[:2] > running[:2]:
+        old, new = (f"{major}.{minor}" for major, minor, *_ in (running, target))
+        yield (
+            f"{stack.name} moves from etcd {old} to {new}. Once all members run a newer minor version, the stack"
+            f" cannot return to {old}."
+        )

@@ -1,0 +1,142 @@
+"""Find and read a samconfig file, and return the settings that ``sam deploy`` takes from each environment."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import os.path
+import re
+import tomllib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+import yaml
+
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig import values
+
+DEFAULT_ENVIRONMENT = "default"
+SUFFIXES = (".toml", ".yaml", ".yml")
+"""The suffixes of a samconfig file, in the order in which sam looks for one."""
+SECTIONS = ("global", "deploy")
+"""The sections that ``sam deploy`` reads. A setting of the second replaces that of the first as a whole."""
+OVERRIDES_KEY = "parameter_overrides"
+
+Value = TypeVar("Value")
+
+
+@dataclass(frozen=True)
+class Environment:
+    """One environment of a samconfig file. It inherits nothing from the environment ``default``.
+
+    A setting is parsed only when it is needed, so that a mistake in the parameters does not stop ``repair``.
+    """
+
+    file: Path
+    name: str
+    sections: Mapping[str, Mapping[str, object]]
+    """The settings in each of ``SECTIONS``."""
+    indentation: str = ""
+    """The spaces before ``parameter_overrides`` in the file."""
+
+    def get_text(self, key: str) -> str:
+        """Return a setting like ``stack_name``, or an empty string if it is absent."""
+        return self.parse_setting(key, _parse_text)
+
+    def parse_overrides(self) -> dict[str, str]:
+        """Return the stack parameters that the environment sets."""
+        return self.parse_setting(OVERRIDES_KEY, values.parse_overrides)
+
+    def parse_setting(self, key: str, parse: Callable[[object], Value]) -> Value:
+        """Parse a setting, which is None if it is absent. Raise CommandError if ``parse`` rejects it."""
+        try:
+            return parse(self.sections[self._find_section(key)].get(key))
+        except (ValueError, RecursionError) as error:  # A YAML list can contain itself.
+            raise CommandError(f"cannot use {self.describe_location(key)}: {error}") from error
+
+    def describe_location(self, key: str) -> str:
+        """Return the name of a setting, with its section and its file."""
+        return f"{key} in [{self.name}.{self._find_section(key)}.parameters] of {self.file}"
+
+    def format_overrides_line(self, parameters: Mapping[str, str]) -> str:
+        """Return the line that sets these parameters in the file. A JSON list is valid in TOML and in YAML."""
+        items = json.dumps(values.format_overrides(parameters), ensure_ascii=False)
+        return f"{self.indentation}{OVERRIDES_KEY}{' =' if self.file.suffix == '.toml' else ':'} {items}"
+
+    def _find_section(self, key: str) -> str:
+        return next((name for name in reversed(SECTIONS) if key in self.sections[name]), SECTIONS[-1])
+
+
+def find_default_file() -> Path | None:
+    """Return the samconfig file that sam would use in the current folder, or None if there is none."""
+    # Unlike Path.is_file, this function does not raise an error in a folder that the user may not read.
+    return next(map(Path, filter(os.path.isfile, (f"samconfig{suffix}" for suffix in SUFFIXES))), None)
+
+
+def read_environments(file: Path) -> dict[str, Environment]:
+    """Return the environments of a samconfig file by name. Raise CommandError if the file cannot be read."""
+    if file.suffix not in SUFFIXES:
+        raise CommandError(f"cannot read {file}: its name must end with one of {', '.join(SUFFIXES)}")
+    try:
+        text = _decode_text(file.read_bytes())
+        document = tomllib.loads(text) if file.suffix == ".toml" else yaml.load(text, _TextLoader)  # noqa: S506 - a SafeLoader
+        indentation = re.search(rf"^ *(?={OVERRIDES_KEY})", text, re.MULTILINE)
+        return {
+            name: Environment(
+                file,
+                name,
+                {section: _get_mapping(document, name, section, "parameters") for section in SECTIONS},
+                indentation[0] if indentation else "",
+            )
+            for name, content in _get_mapping(document).items()
+            if isinstance(content, Mapping)
+        }
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}") from error
+    except (ValueError, RecursionError, yaml.YAMLError) as error:
+        raise CommandError(f"cannot read {file}: {' '.join(str(error).split())}") from error
+
+
+def _decode_text(content: bytes) -> str:
+    """Decode a file as editors save it, including those of Windows, which add a byte order mark."""
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        return re.sub(r"\r\n?", "\n", content.decode("utf-16" if is_utf16 else "utf-8-sig"))
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not valid UTF-8: save the file in that encoding") from error
+
+
+def _get_mapping(document: object, *path: str) -> Mapping[str, Any]:
+    """Return the mapping at a path of keys, which is empty if it is absent. Raise ValueError for any other type."""
+    value = _get_mapping(document, *path[:-1]).get(path[-1]) if path else document
+    if not isinstance(value, Mapping | None):
+        raise ValueError(f"{'.'.join(path) or 'the file'} must contain names with values")  # noqa: TRY004 - it is input
+    return value or {}
+
+
+def _parse_text(setting: object) -> str:
+    if not isinstance(setting, str | None):
+        raise ValueError("it must be one string, in quotes")  # noqa: TRY004 - it is input
+    return setting or ""
+
+
+class _TextLoader(yaml.SafeLoader):
+    """A YAML loader that agrees with sam's, which implements YAML 1.2. In YAML 1.1, ``no`` and ``012`` are no text."""
+
+    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        """Parse a mapping, and reject a repeated key instead of keeping its last value."""
+        node = super().compose_mapping_node(anchor)
+        names = [key.value for key, _ in node.value]
+        for index, (key, _) in enumerate(node.value):
+            if key.value in names[:index]:
+                raise ValueError(f"{key.value} is there twice (at line {key.start_mark.line + 1})")
+        return node
+
+
+for _type_name in ("bool", "int", "float", "timestamp"):
+    _TextLoader.add_constructor(
+        f"tag:yaml.org,2002:{_type_name}", lambda loader, node: loader.construct_scalar(node)
+    )

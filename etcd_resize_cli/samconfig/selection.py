@@ -1,0 +1,137 @@
+"""Relate the user's command line to the environments of a samconfig file.
+
+Only ``--config-env`` and ``--config-file`` let a file change what the command does. Without them, the file of the
+current folder can cause a note, but never an error.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from argparse import Namespace
+from pathlib import Path
+
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig.files import (
+    DEFAULT_ENVIRONMENT,
+    Environment,
+    find_default_file,
+    read_environments,
+)
+
+KEYS_BY_OPTION = {"stack": "stack_name", "region": "region", "profile": "profile"}
+"""The setting of a samconfig file that corresponds to each of the command's global options."""
+
+
+def read_chosen_environment(arguments: Namespace) -> Environment | None:
+    """Return the environment that the command line chooses, or None if it has neither of the two options.
+
+    Raise CommandError if there is no such environment. An empty name is an error, too, because it usually comes from
+    an unset variable.
+    """
+    if "config_env" not in arguments and "config_file" not in arguments:
+        return None
+    file = Path(arguments.config_file) if "config_file" in arguments else find_default_file()
+    if file is None:
+        raise CommandError(
+            "the current folder has no samconfig.toml or samconfig.yaml: name the file with --config-file"
+        )
+    name, environments = getattr(arguments, "config_env", DEFAULT_ENVIRONMENT), read_environments(file)
+    if name not in environments:
+        advice = f": set --config-env to one of {', '.join(map(str, environments))}" if environments else ""
+        raise CommandError(f"{file} has no environment {name!r}{advice}")
+    return environments[name]
+
+
+def resolve_global_options(arguments: Namespace, *, needs_stack: bool) -> Namespace:
+    """Return the arguments with the stack, region and profile of the chosen environment. Options take precedence."""
+    if (environment := read_chosen_environment(arguments)) is None:
+        return arguments
+    options = {
+        option: value
+        for option, key in KEYS_BY_OPTION.items()
+        if (value := getattr(arguments, option, "") or environment.get_text(key))
+    }
+    if needs_stack and "stack" not in options:
+        raise CommandError(
+            f"there is no {environment.describe_location('stack_name')}: add it there, or add --stack."
+            " An environment inherits nothing from the environment default"
+        )
+    return Namespace(**{**vars(arguments), **options})
+
+
+def find_environments_of_stack(arguments: Namespace, stack: str, region: str) -> list[Environment]:
+    """Return the environments with which ``sam deploy`` may update this stack. Raise CommandError for a broken file.
+
+    Two profiles can lead to one account. An environment with another profile is therefore ruled out only if there is
+    one with the user's profile.
+    """
+    chosen = read_chosen_environment(arguments)
+    if chosen and not chosen.get_text("stack_name"):
+        return [chosen]
+    candidates = [
+        environment
+        for environment in ([chosen] if chosen else _read_default_file())
+        if _names_stack(environment, stack, region)
+    ]
+    profile = _get_profile(arguments)
+    return [entry for entry in candidates if entry.get_text("profile") in {"", profile}] or candidates
+
+
+def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str:
+    """Return a note if the user may expect the command to act on another stack, or else an empty string.
+
+    A user who has typed ``--stack`` is told only about a stack of that name in another region or profile.
+    """
+    if "config_env" in arguments or "config_file" in arguments:
+        return _describe_ignored_region_variable(arguments)
+    try:
+        named = [entry for entry in _read_default_file() if entry.get_text("stack_name")]
+        others = [
+            entry
+            for entry in named
+            if not _names_stack(entry, stack, region)
+            or entry.get_text("profile") not in {"", _get_profile(arguments)}
+        ]
+        if "stack" in arguments:
+            is_named = len(others) < len(named)
+            others = [entry for entry in others if entry.get_text("stack_name") == stack and not is_named]
+        choices = ", ".join(map(_describe_choice, others))
+    except CommandError as error:
+        return f"Note: {error}. This command does not need the file, and acts on the stack {stack}."
+    if not others:
+        return ""
+    return (
+        f"Note: this command acts on the stack {stack} in {region}."
+        f" {others[0].file} names other stacks: {choices}."
+    )
+
+
+def _read_default_file() -> list[Environment]:
+    file = find_default_file()
+    return [*read_environments(file).values()] if file else []
+
+
+def _names_stack(environment: Environment, stack: str, region: str) -> bool:
+    return environment.get_text("stack_name") == stack and environment.get_text("region") in {"", region}
+
+
+def _get_profile(arguments: Namespace) -> str:
+    return getattr(arguments, "profile", "") or os.environ.get("AWS_PROFILE") or "default"
+
+
+def _describe_choice(environment: Environment) -> str:
+    """Return an environment's stack, and the option that selects it."""
+    stack, region, profile = map(environment.get_text, KEYS_BY_OPTION.values())
+    place = (f" in {region}" if region else "") + (f" with the profile {profile}" if profile else "")
+    return f"{stack}{place} (--config-env {shlex.quote(str(environment.name))})"
+
+
+def _describe_ignored_region_variable(arguments: Namespace) -> str:
+    """Return a note if the region comes from ``AWS_REGION``, which sam ignores, or else an empty string."""
+    region = os.environ.get("AWS_REGION")
+    if getattr(arguments, "region", "") or not region or region == os.environ.get("AWS_DEFAULT_REGION"):
+        return ""
+    return (
+        f"Note: this command uses AWS_REGION={region}, which sam ignores. Set region in the samconfig file."
+    )

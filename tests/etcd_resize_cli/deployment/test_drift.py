@@ -1,0 +1,79 @@
+"""Test the line to commit that the command prints after it has changed a parameter of a samconfig file."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from pathlib import Path
+
+import pytest
+
+from etcd_resize_cli.deployment.drift import Drift
+
+SAMCONFIG = """version = 0.1
+[staging.deploy.parameters]
+stack_name = "etcd"
+profile = "staging"
+parameter_overrides = "ClusterSize=1"
+[prod.global.parameters]
+stack_name = "etcd"
+profile = "prod"
+region = "eu-west-1"
+parameter_overrides = ["ClusterSize=3 VolumeSize=20", "AutomaticReplacement=1-all"]
+[mapping.deploy.parameters]
+stack_name = "other"
+parameter_overrides = {ClusterSize = 3}
+"""
+BEFORE = {"ClusterSize": "3", "VolumeSize": "20", "Tls": "on", "AutomaticReplacement": "1-all"}
+
+
+@pytest.fixture(autouse=True)
+def _samconfig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("samconfig.toml").write_text(SAMCONFIG, encoding="utf-8")
+
+
+def describe(requested: dict[str, str], stack: str = "etcd", **options: str) -> list[str]:
+    drift = Drift.from_update(stack, BEFORE, requested)
+    return [*drift.describe_for_samconfig(Namespace(**options), "eu-west-1")]
+
+
+@pytest.mark.parametrize("options", [{"profile": "prod"}, {"config_env": "prod"}])
+def test_line_keeps_the_other_overrides_and_names_its_place(options: dict[str, str]) -> None:
+    (warning,) = describe({"ClusterSize": "5", "Tls": "off"}, **options)
+    assert warning.splitlines() == [
+        (
+            "Warning: samconfig.toml also sets ClusterSize, so the next sam deploy will undo this change. To keep it,"
+            " commit this line as parameter_overrides in [prod.global.parameters] of samconfig.toml:"
+        ),
+        'parameter_overrides = ["ClusterSize=5", "VolumeSize=20", "AutomaticReplacement=1-all"]',
+    ]
+    assert Path("samconfig.toml").read_text(encoding="utf-8") == SAMCONFIG
+
+
+@pytest.mark.parametrize(
+    "requested", [{"Tls": "off"}, {"ClusterSize": "3"}, {"AutomaticReplacement": "2-all"}]
+)
+def test_no_warning_for_a_change_that_sam_would_keep(requested: dict[str, str]) -> None:
+    assert describe(requested, profile="prod") == []
+
+
+def test_no_warning_for_another_stack_or_region() -> None:
+    assert describe({"ClusterSize": "5"}, "etcd-2", config_env="prod") == []
+    drift = Drift.from_update("etcd", BEFORE, {"ClusterSize": "5"})
+    assert not [*drift.describe_for_samconfig(Namespace(config_env="prod"), "us-east-1")]
+
+
+def test_unknown_profile_may_lead_to_the_account_of_any_environment() -> None:
+    assert len(describe({"ClusterSize": "5"}, profile="admin")) == 2
+
+
+def test_earlier_change_that_is_not_committed_is_named() -> None:
+    drift = Drift.from_update("etcd", BEFORE | {"ClusterSize": "5"}, {"VolumeSize": "40"})
+    _, remark = drift.describe_for_samconfig(Namespace(config_env="prod"), "eu-west-1")
+    assert remark == "That line still differs from the stack, which has ClusterSize=5"
+
+
+def test_overrides_that_cannot_be_read_cause_a_warning_and_no_error() -> None:
+    (warning,) = describe({"ClusterSize": "5"}, "other")
+    assert "a mapping is not supported" in warning
+    assert warning.endswith("Check that the next sam deploy keeps ClusterSize=5")

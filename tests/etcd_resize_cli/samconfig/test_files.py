@@ -1,0 +1,223 @@
+"""Compare our reading of samconfig files with that of the real sam, and test the files that we refuse."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig.files import Environment, find_default_file, read_environments
+from tests.support.sam_settings import read_with_sam
+
+TOML = r"""version = 0.1
+[default.global.parameters]
+stack_name = "etcd"
+region = "us-east-1"
+[default.deploy.parameters]
+parameter_overrides = "ClusterSize=\"3\" SubnetIds=\"subnet-1,subnet-2\" RestoreFrom=\"\""  # as --guided saves it
+tags = "team=\"data base\" stage=\"test\""
+
+[prod.global.parameters]
+stack_name = "overridden"
+region = "eu-west-1"
+parameter_overrides = ["InstanceType=m7g.large"]
+[prod.build.parameters]
+region = "only-for-a-build"
+[prod.deploy.parameters]
+stack_name = "etcd-prod"
+profile = "prod"
+role_arn = "arn:aws:iam::123456789012:role/etcd-resize"
+notification_arns = "arn:a arn:b"
+tags = ["cost center=Köln 1", "team=data"]
+parameter_overrides = [
+  "ClusterSize=3 VolumeSize=20",
+  'EtcdOptions="a=1 b=2"',
+  "EtcdVersion=3.7.5#sha256=abc",
+  "ClusterSize=5",
+]
+
+[bare.deploy.parameters]
+stack_name = "inherits-nothing"
+parameter_overrides = ""
+"""
+YAML = """version: 0.1
+shared: &shared
+  - VolumeSize=20
+  - EtcdOptions='a=1 b=2'
+default:
+  deploy:
+    parameters: &parameters
+      stack_name: etcd
+      profile: no
+      notification_arns: [arn:a, arn:b]
+      parameter_overrides: >-
+        ClusterSize=3
+        Tls=off
+prod:
+  deploy:
+    parameters:
+      <<: *parameters
+      stack_name: etcd-prod
+      profile: "012345670123"
+      tags: team=data stage=prod
+      parameter_overrides:
+        - *shared
+        - ClusterSize=5 # a comment
+        -
+"""
+FRAGMENTS = ("A=", " B=", " C=", "1", "a,b", " ", '"', "'", "\\", "#", "=", "\n", "ü", '"x y"', "'x y'", '""')
+"""The pieces from which the generated settings are made."""
+
+
+def read_settings(environment: Environment) -> dict[str, Any]:
+    """Return the settings of an environment that are not empty."""
+    settings = {
+        **{key: environment.get_text(key) for key in ("stack_name", "region", "profile", "role_arn")},
+        "parameter_overrides": environment.parse_overrides(),
+        "tags": environment.parse_setting("tags", values.parse_tags),
+        "notification_arns": environment.parse_setting("notification_arns", values.parse_words),
+    }
+    return drop_empty(settings)
+
+
+def drop_empty(settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in settings.items() if value}
+
+
+def write_environment(file: Path, line: str) -> Environment:
+    """Write a file whose environment ``default`` has this line, and read it."""
+    start = (
+        'version = 0.1\n[default.deploy.parameters]\nstack_name = "etcd"'
+        if file.suffix == ".toml"
+        else "version: 0.1\ndefault:\n  deploy:\n    parameters:\n      stack_name: etcd"
+    )
+    file.write_text(f"{start}\n{line}\n", encoding="utf-8")
+    return read_environments(file)["default"]
+
+
+def ask_sam(folder: Path, environments: list[Environment]) -> list[dict[str, Any]]:
+    command_lines = [["--config-file", str(entry.file), "--config-env", entry.name] for entry in environments]
+    return [*map(drop_empty, read_with_sam(folder, command_lines))]
+
+
+def generate_text(generator: random.Random) -> str:
+    return "".join(generator.choices(FRAGMENTS, k=generator.randint(0, 5)))
+
+
+def test_sam_reads_the_same_from_each_file_that_we_accept(tmp_path: Path) -> None:
+    environments: list[Environment] = []
+    for name, text in (("a.toml", TOML), ("crlf.toml", TOML.replace("\n", "\r\n")), ("a.yaml", YAML)):
+        (tmp_path / name).write_bytes(text.encode())
+        environments += read_environments(tmp_path / name).values()
+    assert len(environments) == 8
+    generator = random.Random(82)  # noqa: S311 - it generates test data
+    for number in range(600):
+        key, text = ("parameter_overrides", "tags")[number % 2], f"A={generate_text(generator)}"
+        setting = json.dumps(generator.choice([text, [text, "D=4"]]))
+        environment = write_environment(tmp_path / f"{number}.toml", f"{key} = {setting}")
+        try:
+            read_settings(environment)
+        except CommandError:
+            continue
+        environments.append(environment)
+    assert len(environments) > 200
+    for environment, expected in zip(environments, ask_sam(tmp_path, environments), strict=True):
+        assert read_settings(environment) == expected, environment
+
+
+def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
+    generator = random.Random(82)  # noqa: S311 - it generates test data
+    usual = [
+        "",
+        "5",
+        "a=1 b=2",
+        'say "hi"',
+        "it's",
+        "3.7.5#sha256=ab",
+        "a #b: [c]",
+        "YQ==",
+        " x ",
+        "'q'",
+        "😀",
+    ]
+    generated = [generate_text(generator) for _ in range(60)]
+    pasted, wanted = [], []
+    for number, value in enumerate([*usual, *generated]):
+        for suffix, old_line in (
+            (".toml", "parameter_overrides = []"),
+            (".yml", "      parameter_overrides:"),
+        ):
+            file, parameters = tmp_path / f"{number}{suffix}", {"A": value, "B": "2"}
+            line = write_environment(file, old_line).format_overrides_line(parameters)
+            pasted.append(write_environment(file, line))
+            # sam keeps the stack's value of a parameter that the line omits.
+            is_omitted = "\\" in value and "A=" not in line
+            wanted.append({"B": "2"} if is_omitted else parameters)
+    assert [settings["parameter_overrides"] for settings in ask_sam(tmp_path, pasted)] == wanted
+
+
+@pytest.mark.parametrize(
+    ("setting", "cause"),
+    [
+        ('["EtcdOptions=a=1 max-txn-ops=2"]', "sam would ignore 'max-txn-ops=2' after EtcdOptions"),
+        ('"SubnetIds=a, b"', "sam would ignore 'b' after SubnetIds"),
+        ('"ClusterSize=3 RestoreFrom="', 'write RestoreFrom=""'),
+        (r'"ClusterSize=3\nTls=off"', "line break or tab after ClusterSize"),
+        ('"ClusterSize = 3"', "does not have the form Name=Value"),
+        ('"ParameterKey=ClusterSize,ParameterValue=3"', "ParameterKey=…,ParameterValue=… is not supported"),
+        ('"file://prod.yaml"', "file://prod.yaml is not supported"),
+        ("{ClusterSize = 3}", "a mapping is not supported"),
+        ("[3]", "3 is not supported"),
+    ],
+)
+def test_other_forms_are_refused_with_the_cause(setting: str, cause: str, tmp_path: Path) -> None:
+    environment = write_environment(tmp_path / "a.toml", f"parameter_overrides = {setting}")
+    assert environment.get_text("stack_name") == "etcd"
+    with pytest.raises(CommandError, match=r"parameter_overrides in \[default.deploy.parameters\]") as error:
+        environment.parse_overrides()
+    assert cause in str(error.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(("name", "text"), [("a.toml", TOML), ("a.yaml", YAML)], ids=["toml", "yaml"])
+def test_files_that_windows_saves_have_the_same_settings(
+    name: str, text: str, encoding: str, tmp_path: Path
+) -> None:
+    file = tmp_path / name
+    file.write_text(text, encoding="utf-8")
+    expected = read_environments(file)
+    file.write_text(text, encoding=encoding, newline="\r\n")
+    assert read_environments(file) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        ("a.toml", b"version = 0.1\n<<<<<<< HEAD\n", "at line 2"),
+        ("a.toml", b"version = 0.1\n# K\xf6ln\n", "line 2 is not valid UTF-8"),
+        ("a.toml", b"[prod]\ndeploy = 1\n", "prod.deploy must contain names with values"),
+        ("a.yaml", b"prod: {}\nprod: {}\n", "prod is there twice (at line 2)"),
+        ("a.yaml", b"prod:\n\tdeploy:\n", "line 2"),
+        ("a.yaml", b"- prod\n", "the file must contain names with values"),
+        ("a.json", b"{}", "its name must end with one of .toml, .yaml, .yml"),
+    ],
+)
+def test_broken_file_is_refused_with_the_cause(name: str, content: bytes, cause: str, tmp_path: Path) -> None:
+    (tmp_path / name).write_bytes(content)
+    with pytest.raises(CommandError, match=f"cannot read .*{name}") as error:
+        read_environments(tmp_path / name)
+    assert cause in str(error.value)
+
+
+def test_default_file_is_the_one_that_sam_prefers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert find_default_file() is None
+    for name in ("samconfig.yml", "samconfig.yaml", "samconfig.toml"):
+        write_environment(Path(name), "")
+        assert find_default_file() == Path(name)

@@ -1,0 +1,66 @@
+"""Test that advised commands address the stack, region and profile that the user has chosen."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+import pytest
+
+from etcd_resize_cli.__main__ import build_parser, main
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.follow_up import add_global_options
+from etcd_resize_cli.subcommands.parsers import load_subcommand
+
+ARGUMENTS = Namespace(stack="prod", region="eu-west-1", profile="on call\\1")
+AWS_OPTIONS = "--region eu-west-1 --profile 'on call\\1'"
+OPTIONS = f"--stack prod {AWS_OPTIONS}"
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "check --stack and --region. To create it, run etcd-resize {options}deploy",
+        "etcd-resize {options}why says why.\nThen run etcd-resize {options}role && etcd-resize {options}repair",
+        "Run `aws {aws_options}ec2 create-default-subnet`",
+        f"Next: etcd-resize {OPTIONS} repair",
+        f"  etcd-resize deploy ClusterSize=1 {OPTIONS}\nor see etcd-resize {{options}}status",
+        f"Next: aws ec2 authorize-security-group-ingress {AWS_OPTIONS} && etcd-resize {{options}}status",
+        "run etcd-resize help runbook, etcd-resize user-data, or aws login",
+        "etcdctl user add etcd-resize --no-password; this release of etcd-resize has; role/etcd-resize user",
+        "This installs them on the client's machine: json=$(aws secretsmanager get-secret-value)",
+    ],
+)
+def test_each_command_gets_the_options_once(message: str) -> None:
+    plain, names = message.format(options="", aws_options=""), build_parser().subcommand_names
+    expected = message.format(options=f"{OPTIONS} ", aws_options=f"{AWS_OPTIONS} ")
+    assert add_global_options(plain, ARGUMENTS, names) == expected
+    assert add_global_options(plain, Namespace(), names) == plain
+
+
+def test_another_stack_that_a_message_names_takes_precedence() -> None:
+    advice = add_global_options("etcd-resize restore s3://a/b --stack prod-2", ARGUMENTS, ["restore"])
+    arguments = build_parser().parse_args(advice.replace("'on call\\1'", "p").split()[1:])
+    assert (arguments.stack, arguments.region) == ("prod-2", "eu-west-1")
+
+
+@pytest.mark.parametrize(
+    ("command_line", "is_data"),
+    [
+        *((line, False) for line in ("status", "why", "repair", "resize 3", "client revoke orders")),
+        *((line, True) for line in ("status --json", "logs", "connect", "restore s3://a/b --prefix /a")),
+    ],
+)
+def test_messages_are_completed_and_data_stays_as_it_is(
+    command_line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, is_data: bool
+) -> None:
+    def advise(*_: object) -> int:
+        print("run etcd-resize repair")  # noqa: T201 - it stands for a subcommand
+        create_console().print("run etcd-resize repair")
+        create_console(stderr=True).print("run etcd-resize repair")
+        return 0
+
+    monkeypatch.setattr(load_subcommand(command_line.split(maxsplit=1)[0]), "run", advise)
+    monkeypatch.setattr("etcd_resize_cli.diagnosis.command_history.record_command_run", lambda *_: None)
+    assert main([*command_line.split(), "--stack", "prod"]) == 0
+    completed = "run etcd-resize --stack prod repair\n"
+    assert capsys.readouterr() == (2 * ("run etcd-resize repair\n" if is_data else completed), completed)
