@@ -1,11 +1,16 @@
 """Call etcd's API, and probe all endpoints in parallel. This module makes no decisions.
 
 Only this module, ``key_values`` and ``port_probes`` import etcd3 and grpc, and only the proxy function uses them.
+
+A request that goes through Raft is applied by every member, including one that is down now. etcd 3.4 knows all the
+requests of this package except AuthStatus, and misreads a password that a newer member has received. Before you add
+a call, look it up in ``etcdserver/apply.go`` of etcd 3.4.0, and add it to ``test_client_mixed_versions.py``.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import socket
 import ssl
 import time
@@ -27,7 +32,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import REPAIR_COMMAND, LearnerBehind, LockedOut, Problem, Refused, Retryable
-from etcd_resize.etcd import key_search
+from etcd_resize.etcd import key_search, releases
 from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.member_activity import MemberActivity, parse_member_activity
 from etcd_resize.model.member_metrics import MemberMetrics, parse_member_metrics
@@ -56,6 +61,8 @@ NO_USER_MESSAGE = "user name is empty"
 """etcd's error for a call that has neither a token nor a certificate with a user name."""
 _LOGIN_FAILED_MESSAGE = "authentication failed"
 """etcd's error for a login with a wrong user name or password."""
+AUTH_DISABLED_MESSAGE = "authentication is not enabled"
+"""etcd's error for any login while authentication is disabled."""
 _FORBIDDEN_MESSAGES = ("permission denied", "user name not found", "user not found")
 """etcd's errors for a user that lacks a permission, and for a certificate whose common name is not a user."""
 _STALE_TOKEN_MESSAGES = ("invalid auth token", "revision of auth store is old", "revision in header is old")
@@ -187,8 +194,9 @@ class TokenInterceptor(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientI
     etcd3 uses call credentials for this purpose, but gRPC rejects those on a connection without TLS.
     """
 
-    def __init__(self) -> None:
-        self.token = ""
+    def __init__(self, shared: TokenInterceptor | None = None) -> None:
+        """Create an interceptor that uses the token of ``shared`` for as long as it has none of its own."""
+        self.token, self._shared = "", shared
 
     def intercept_unary_unary(self, continuation: Callable[..., Any], call: Any, request: Any) -> Any:
         """Add the token to a call that has a single response."""
@@ -199,7 +207,10 @@ class TokenInterceptor(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientI
         return continuation(self._add_token(call), request)
 
     def _add_token(self, call: Any) -> Any:
-        token_metadata = [("token", self.token)] if self.token else []
+        if call.method.endswith("/Authenticate"):  # etcd 3.4 rejects a login that comes with a stale token.
+            return call
+        token = self.token or (self._shared.token if self._shared else "")
+        token_metadata = [("token", token)] if token else []
         return call._replace(metadata=[*(call.metadata or ()), *token_metadata])
 
 
@@ -208,6 +219,7 @@ class Connection:
 
     def __init__(self, url: str, credentials: Credentials | None, interceptor: TokenInterceptor) -> None:
         """Prepare a connection that is opened on first use. Raise Refused for a TLS URL without credentials."""
+        self.interceptor = interceptor
         self.client = create_client(url, credentials, _CHANNEL_OPTIONS, PROBE_TIMEOUT_SECONDS)
         self.client.channel = grpc.intercept_channel(self.client.channel, interceptor)
         self.client.kvstub = etcdrpc.KVStub(self.client.channel)
@@ -265,10 +277,26 @@ class Connection:
     def authenticate(self, user: User) -> str:
         """Log in to etcd as ``user``, and return the token. Raise grpc.RpcError on failure.
 
-        Every member accepts the token. A learner does not issue tokens.
+        The other members accept the token, too, except that etcd 3.4 and 3.5 reject each other's tokens. A learner
+        does not issue tokens.
         """
         request = etcdrpc.AuthenticateRequest(name=user.name, password=user.password)
         return str(etcdrpc.AuthStub(self.client.channel).Authenticate(request, PROBE_TIMEOUT_SECONDS).token)
+
+    def detect_authentication(self) -> bool:
+        """Return whether authentication is enabled, by trying to log in as a nonexistent user.
+
+        This works with every version of etcd. Raises grpc.RpcError if the response shows neither, for example
+        because the cluster has no quorum.
+        """
+        try:
+            self.authenticate(DUMMY_USER)
+        except grpc.RpcError as error:
+            if AUTH_DISABLED_MESSAGE in describe_rpc_error(error):
+                return False
+            if _LOGIN_FAILED_MESSAGE not in describe_rpc_error(error):
+                raise
+        return True
 
     def close(self) -> None:
         """Close the connection."""
@@ -390,6 +418,10 @@ def fetch_http_page(url: str, path: str, credentials: Credentials | None) -> str
     return None
 
 
+def _select_urls_rejecting_token(probes: Mapping[str, Probe | str], urls: Iterable[str]) -> list[str]:
+    return [url for url in urls if needs_login(get_probe_problem(probes[url]), logged_in=True)]
+
+
 class EtcdClient:
     """A client for all members of one etcd cluster."""
 
@@ -406,6 +438,7 @@ class EtcdClient:
         self._discovered_endpoints: tuple[str, ...] = ()
         self._connections: dict[str, Connection] = {}
         self._pool = ThreadPoolExecutor(max_workers=8, thread_name_prefix="etcd-probe")
+        self._members: tuple[Member, ...] = ()
         self._healthy_voters: tuple[Member, ...] = ()
         self._learner_urls: set[str] = set()
         self._removed_id_by_url: dict[str, int] = {}
@@ -438,6 +471,7 @@ class EtcdClient:
             url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)
         }
         view = build_cluster_view(members, probes)
+        self._members = view.members
         self._healthy_voters = tuple(
             sorted(
                 (member for member in view.voters if member.health.serving),
@@ -480,13 +514,15 @@ class EtcdClient:
                 probes |= {url: replace_probe_problem(probes[url], problem) for url in urls_needing_login}
             elif urls_needing_login:
                 probes |= self._probe_in_parallel(urls_needing_login)
-                if lagging_urls := [
-                    url
-                    for url in urls_needing_login
-                    if needs_login(get_probe_problem(probes[url]), logged_in=True)
-                ]:
+                if lagging_urls := _select_urls_rejecting_token(probes, urls_needing_login):
                     time.sleep(TOKEN_PROPAGATION_SECONDS)
                     probes |= self._probe_in_parallel(lagging_urls)
+                for url in _select_urls_rejecting_token(probes, lagging_urls):
+                    # The token may be from a member of another version, so this member must issue its own.
+                    with suppress(grpc.RpcError):
+                        connection = self._get_connection(url)
+                        connection.interceptor.token = connection.authenticate(self._user)
+                        probes[url] = self._probe_endpoint(url)
         for probe in probes.values():
             if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
                 has_quorum = any(self._pool.map(self._has_quorum_and_auth_enabled, probes))
@@ -494,16 +530,11 @@ class EtcdClient:
         return probes
 
     def _has_quorum_and_auth_enabled(self, url: str) -> bool:
-        """Return whether the cluster has a quorum and requires authentication, by trying a dummy login at ``url``.
-
-        The login uses a nonexistent user. etcd reports a failed authentication only if authentication is enabled
-        and the cluster has a quorum. A successful login proves the same, so the result is also true in that case.
-        """
+        """Return whether the member at ``url`` proves that the cluster has a quorum and requires authentication."""
         try:
-            self._get_connection(url).authenticate(DUMMY_USER)
-        except grpc.RpcError as problem:
-            return _LOGIN_FAILED_MESSAGE in describe_rpc_error(problem)
-        return True
+            return self._get_connection(url).detect_authentication()
+        except grpc.RpcError:
+            return False
 
     def _probe_in_parallel(self, urls: Iterable[str]) -> dict[str, Probe | str]:
         url_list = list(urls)
@@ -557,9 +588,17 @@ class EtcdClient:
                 reason = describe_rpc_error(problem)
                 if auth_problem := diagnose_auth_error(reason, user):
                     raise LockedOut.from_problem(auth_problem) from problem
+                if AUTH_DISABLED_MESSAGE in reason and self._interceptor.token:
+                    self._discard_tokens()  # etcd 3.4 rejects old tokens even while it requires none.
+                    return ""
             else:
                 return ""
         return f"{user.name} cannot log in, which needs a quorum: {reason}"
+
+    def _discard_tokens(self) -> None:
+        self._interceptor.token = ""
+        for connection in self._connections.values():
+            connection.interceptor.token = ""
 
     # --- Operations on the cluster ---
 
@@ -578,7 +617,7 @@ class EtcdClient:
         """Make calls to etcd's Auth service in order, and return their responses.
 
         A call looks like ``("UserAdd", {"name": "orders"})``. Requests and responses use protobuf's JSON format.
-        The first error aborts the remaining calls.
+        The first error aborts the remaining calls. Raises Refused before any call if a password cannot be set safely.
         """
 
         def make_calls(voter: Connection) -> list[dict[str, Any]]:
@@ -590,7 +629,40 @@ class EtcdClient:
                 responses.append(MessageToDict(response))
             return responses
 
-        return self._call_on_voter("read or change etcd's users", make_calls)
+        action = "read or change etcd's users"
+        if any("password" in fields for _, fields in calls) and (voter := self._find_voter_for_passwords()):
+            connection = self._get_connection(self._get_member_url(voter))
+            return self._call_and_log_in_if_refused(action, lambda: make_calls(connection))
+        return self._call_on_voter(action, make_calls)
+
+    def _find_voter_for_passwords(self) -> Member | None:
+        """Return the voter that must receive a new password, or None if any voter may.
+
+        A member of etcd 3.5 replaces the password with its hash, in a field that 3.4 ignores. Members of 3.4 would
+        then accept the empty password for this user. Both versions understand the request of a 3.4 member.
+
+        Raises Refused if a member may run 3.4, but no healthy voter does.
+        """
+        if not self._healthy_voters or self._are_all_members_newer_than_3_4():
+            return None
+        if old_voters := [voter for voter in self._healthy_voters if releases.is_3_4(voter.health.version)]:
+            return old_voters[0]
+        # etcd raises the cluster's version only after it has seen a newer version on every member.
+        page = fetch_http_page(self._get_member_url(self._healthy_voters[0]), "/version", self._credentials)
+        cluster_version = re.search(r'"etcdcluster":"([^"]*)"', page or "")
+        if cluster_version and releases.is_newer_than_3_4(cluster_version[1]):
+            return None
+        labels = [
+            member.label for member in self._members if not releases.is_newer_than_3_4(member.health.version)
+        ]
+        raise Refused(
+            f"{', '.join(labels)} may run etcd 3.4, which would store an empty password for the user",
+            "try again when all members are healthy voters",
+        )
+
+    def _are_all_members_newer_than_3_4(self) -> bool:
+        """Return whether every member, including the learners, has just reported etcd 3.5 or newer."""
+        return all(releases.is_newer_than_3_4(member.health.version) for member in self._members)
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
         """Return the first key in each range, or an empty string for a range without keys.
@@ -636,16 +708,13 @@ class EtcdClient:
         """Return whether authentication is enabled in etcd."""
 
         def is_auth_enabled(voter: Connection) -> bool:
-            try:
-                status = voter.call_rpc(
-                    "Auth/AuthStatus", wire.Nothing(), wire.AuthStatusResponse, CHANGE_TIMEOUT_SECONDS
-                )
-                return bool(status.enabled)
-            except grpc.RpcError as problem:
-                if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                    raise
-            # etcd 3.4 lacks AuthStatus.
-            return self._has_quorum_and_auth_enabled(self._get_member_url(self._healthy_voters[0]))
+            # AuthStatus becomes a Raft entry, on which etcd 3.4 panics, at once and at every later start.
+            if not self._are_all_members_newer_than_3_4():
+                return voter.detect_authentication()
+            status = voter.call_rpc(
+                "Auth/AuthStatus", wire.Nothing(), wire.AuthStatusResponse, CHANGE_TIMEOUT_SECONDS
+            )
+            return bool(status.enabled)
 
         return self._call_on_voter("read whether authentication is enabled", is_auth_enabled)
 
@@ -978,7 +1047,7 @@ class EtcdClient:
 
     def _get_connection(self, url: str) -> Connection:
         if url not in self._connections:
-            self._connections[url] = Connection(url, self._credentials, self._interceptor)
+            self._connections[url] = Connection(url, self._credentials, TokenInterceptor(self._interceptor))
         return self._connections[url]
 
     def _get_member_url(self, member: Member) -> str:

@@ -85,6 +85,22 @@ def parse_version(text: str) -> Version | None:
     return (int(match[1]), int(match[2]), int(match[3])) if match else None
 
 
+def parse_minor_version(text: str) -> tuple[int, int] | None:
+    """Parse a version such as ``3.5.16`` into ``(3, 5)``. Return None if the text does not start with a version."""
+    version = parse_version(text)
+    return version[:2] if version else None
+
+
+def is_3_4(version_text: str) -> bool:
+    """Return whether a version is known to be etcd 3.4, whose authentication differs from that of later versions."""
+    return parse_minor_version(version_text) == (3, 4)
+
+
+def is_newer_than_3_4(version_text: str) -> bool:
+    """Return whether a version is known to be etcd 3.5 or newer."""
+    return (parse_minor_version(version_text) or (0, 0)) > (3, 4)
+
+
 def extract_version_from_url(url: str) -> str:
     """Extract the version from the name of an archive or image, such as ``etcd-v3.5.30-linux-arm64.tar.gz``.
 
@@ -393,7 +409,8 @@ def choose_release_for_snapshot(
     archives = {
         name: _select_checksums("", by_architecture) for name, by_architecture in ARCHIVE_CHECKSUMS.items()
     }
-    if install_method == "archive" and requested.sha256:
+    # The archives of etcd 3.4 lack etcdutl.
+    if install_method == "archive" and requested.sha256 and not is_3_4(requested.name):
         archives[requested.name] = (requested.sha256,)
     # Published releases have a checksum for each architecture. This matters because the function's architecture may
     # differ from that of the members.
