@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
@@ -96,12 +96,16 @@ class RestoreSources:
         bucket has a record of every member that was ever added.
         """
         snapshot, lease_summary = self.validate_snapshot_and_revoke_leases(uri, LOGIN_MISMATCH_REMEDY)
-        members = [
-            Identity(self.settings.cluster, name, host)
-            for name, _, host in (text.partition("@") for text in snapshot.members)
-        ]
-        if not any(map(self.services.state_store.read_member_record, members)):
-            names = ", ".join(member.name for member in members)
+        cluster, members = self.settings.cluster, [text.rpartition("@") for text in snapshot.members]
+        # etcd 3.5.16, for example, stores a member that has joined without its name, so each possible name is tried.
+        own_names = [f"{cluster}-{number}" for number in range(1, MAX_CLUSTER_SIZE + 1)]
+        identities = (
+            Identity(cluster, name, host)
+            for stored_name, _, host in members
+            for name in ([stored_name] if stored_name else own_names)
+        )
+        if not any(map(self.services.state_store.read_member_record, identities)):
+            names = ", ".join(name or host for name, _, host in members)
             raise Refused(
                 f"{uri} is a snapshot of another cluster, whose members are {names}",
                 "restore it into a new stack, with --stack and another name",

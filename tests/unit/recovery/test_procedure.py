@@ -304,6 +304,7 @@ def test_same_snapshot_is_restored_again_if_last_attempt_crashed_before_stopping
     ("changes", "reason"),
     [
         ({"members": ("orders-1@10.9.9.9",)}, "is a snapshot of another cluster, whose members are orders-1"),
+        ({"members": ("@10.9.9.9",)}, "is a snapshot of another cluster, whose members are 10.9.9.9"),
         ({"version": "3.7.0"}, "3.7"),
         ({"size": 10**10}, "QuotaBackendBytes"),
         ({"admins": ("root",), "passwords": (("root", ""),)}, "it has authentication enabled"),
@@ -314,6 +315,12 @@ def test_unfit_snapshot_is_refused_before_anything_stops(changes: dict[str, Any]
     add_readable_snapshot(world, **changes)
     assert reason in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
     assert not world.etcd.history
+
+
+def test_own_snapshot_is_recognized_without_the_names_of_its_members() -> None:
+    world = create_damaged_stack(3)
+    add_readable_snapshot(world, members=("@" + [*world.bucket.members][1].partition("@")[2],))
+    assert request_recovery(world, snapshot=SNAPSHOT_URI) == {"Replace": ""}
 
 
 def test_snapshot_with_another_password_is_refused() -> None:
