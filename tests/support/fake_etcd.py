@@ -89,6 +89,8 @@ class FakeCluster:
     """The etcd version by member ID. Members that are not listed have the version of SERVING."""
     serves_v2: bool = False
     """Whether the members serve the v2 API, if their version has it."""
+    v2_requests: int | None = 0
+    """The requests for v2 keys that each member has received, or None if its metrics cannot be read."""
     snapshot_seconds: float = 0.0
     """How many seconds a snapshot takes."""
     failing_snapshots: int = 0
@@ -135,6 +137,7 @@ class FakeCluster:
         probe = PortProbe(
             "", "accepted", requires_certificate=True, has_authentication=False, quota=2 * 1024**3
         )
+        probe = replace(probe, v2_requests=self.v2_requests)
         if self.root:
             probe = replace(probe, has_authentication=True, issues_jwt=False, is_user_root=user == self.root)
         return PortProbes(

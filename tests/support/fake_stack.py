@@ -168,6 +168,7 @@ class FakeStack(FakeCloudFormation):
             clock=self.clock,
             find_published_releases=lambda _: self.published,
             fetch_newer_releases=self.fetch_newer_releases,
+            fetch_checksums=lambda _: dict.fromkeys(("amd64", "arm64"), "ab" * 32),
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
             run_in_background=run_immediately,

@@ -112,6 +112,7 @@ def create_services_with_fake_aws(
         clock,
         find_published_releases=lambda _: {},
         fetch_newer_releases=lambda _: {},
+        fetch_checksums=lambda _: {},
     )
 
 

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
-from etcd_resize.cloudformation.member_spec import collect_user_configuration
+from etcd_resize.cloudformation.member_spec import choose_etcd_source, collect_user_configuration
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import CannotJoin, Problem, Refused, Retryable
+from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Retryable
+from etcd_resize.etcd import releases
+from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import ClusterView, Member, is_tls
 from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.records import State
 from etcd_resize.planning import existing_cluster as decisions
+from etcd_resize.planning import join_version, v2_api
 from etcd_resize.planning.advertised_urls import select_remote_urls
 
 PROBE_ATTEMPTS = 2
@@ -31,14 +34,14 @@ def add_join_obstacles_to_refusal(stack: Stack, state: State) -> Iterator[None]:
         if state.members:
             raise
         try:
-            members = stack.connect(state).view().members
+            view = stack.connect(state).view()
         except (Refused, Retryable):
-            members = ()
+            view = ClusterView(0, (), has_quorum=False)
         try:
-            probes = _probe_ports(stack, state, members)
+            probes = _probe_ports(stack, state, view.members)
         except (Refused, Retryable):
             probes = PortProbes()
-        obstacles = decisions.find_join_obstacles(_summarize_settings(stack.settings), members, probes)
+        obstacles = _find_obstacles(stack, view, view.members, probes)
         if not obstacles:
             raise
         # An obstacle of the same kind is the more precise description.
@@ -64,10 +67,14 @@ def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> l
             raise
         probes = PortProbes()
     settings = _summarize_settings(stack.settings)
-    obstacles = decisions.find_join_obstacles(settings, members, probes)
+    obstacles = _find_obstacles(stack, view, members, probes)
     obstacles += filter(None, [decisions.find_unknown_authentication(probes.clients)])
     if obstacles and not state.members:
         raise CannotJoin.from_problems(obstacles)
+    if stack.settings.size > len(state.members) and (
+        conflict := _find_name_conflict(stack.settings, members)
+    ):
+        raise Refused(conflict.text, "remove that member before you add more")
     unreadable = decisions.describe_unreadable_settings(
         dict(stack.settings.launch_settings), dict(stack.settings.etcd_options), tls=settings.tls
     )
@@ -102,6 +109,83 @@ def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:
         return ""
     text = "with ClientCertAuth=off, no client can log in to a new member by certificate"
     return str(Problem("client", text, "give each client a password before you add or replace members"))
+
+
+def _find_obstacles(
+    stack: Stack, view: ClusterView, members: Sequence[Member], probes: PortProbes
+) -> list[Problem]:
+    """Return all reasons against a first join. ``members`` are the members outside the stack."""
+    obstacles = [
+        *decisions.find_join_obstacles(_summarize_settings(stack.settings), members, probes),
+        _find_name_conflict(stack.settings, members),
+    ]
+    if view.version and (new := _predict_new_etcd(stack, view.version)):
+        obstacles.append(_find_version_obstacle(stack, new, view, probes))
+        user_configuration = collect_user_configuration(stack.settings)
+        # A version without the v2 API has a refusal of its own, because no option helps there.
+        if v2_api.is_supported_by(new.version) and not v2_api.is_served_by_new_members(
+            new.version, user_configuration
+        ):
+            options = dict(stack.settings.etcd_options)
+            obstacles.append(decisions.find_v2_client_obstacle(probes.clients, options))
+    return [*filter(None, obstacles)]
+
+
+def _find_name_conflict(settings: Settings, members: Sequence[Member]) -> Problem | None:
+    names = [f"{settings.cluster}-{number}" for number in range(1, settings.size + 1)]
+    return decisions.find_name_conflict(names, members)
+
+
+def _predict_new_etcd(stack: Stack, cluster_version: str) -> join_version.NewEtcd | None:
+    """Return the etcd that new members will run, or None if no release can be chosen for them yet.
+
+    In the latter case, the settings are refused later, unless a release of the cluster's version is found on GitHub.
+    """
+    settings = stack.settings
+    try:
+        source = choose_etcd_source(settings, cluster_version)
+    except InvalidRequest:
+        return None
+    version = source.version
+    if not (source.release or source.image) and RENDERERS[settings.dialect].install_method == "archive":
+        version = join_version.find_packaged_version(
+            stack.services.instances.describe_image(settings.image_id)
+        )
+    return join_version.NewEtcd(version, bool(settings.version.name or settings.release or settings.image))
+
+
+def _find_version_obstacle(
+    stack: Stack, new: join_version.NewEtcd, view: ClusterView, probes: PortProbes
+) -> Problem | None:
+    """Return a problem if the version of new members would break logins, or would upgrade the cluster unasked."""
+    versions = [member.health.version for member in view.members]
+    has_simple_tokens = any(probe.has_authentication and not probe.issues_jwt for probe in probes.clients)
+    if has_simple_tokens and (text := join_version.describe_token_conflict(new, versions)):
+        remedy = _describe_matching_parameter(stack, view.version)
+        if releases.is_3_4(view.version) and any(map(releases.is_newer_than_3_4, versions)):
+            remedy = "bring all members to one minor version, or disable authentication until they have one"
+        return Problem("client", text, remedy)
+    if text := join_version.describe_unrequested_change(new, view.version):
+        remedy = _describe_matching_parameter(stack, view.version)
+        if RENDERERS[stack.settings.dialect].install_method:
+            remedy += (
+                f" to keep the minor version, or EtcdVersion={releases.DISTRIBUTION} to accept the other etcd"
+            )
+        return Problem("outdated", text, remedy)
+    return None
+
+
+def _describe_matching_parameter(stack: Stack, cluster_version: str) -> str:
+    """Describe the parameter that gives new members the cluster's minor version, with a checksum if it needs one."""
+    settings, release = stack.settings, join_version.choose_matching_release(cluster_version)
+    if settings.release or settings.image:
+        return f"set {'EtcdRelease' if settings.release else 'EtcdImage'} to etcd {release}"
+    install_method, checksum = RENDERERS[settings.dialect].install_method, ""
+    if install_method == "archive" and release not in releases.ARCHIVE_CHECKSUMS:
+        architecture = releases.substitute_architecture_in_url("{arch}", stack.stored_settings.architecture)
+        with suppress(Refused):  # The description then says where the checksum is published.
+            checksum = stack.services.fetch_checksums(release).get(architecture, "")
+    return join_version.describe_release_parameter(release, install_method, checksum)
 
 
 def _summarize_settings(settings: Settings) -> decisions.NewMemberSettings:

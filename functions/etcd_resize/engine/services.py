@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, TypeAlias
@@ -53,6 +53,8 @@ class Services:
     """Returns the newer patch releases of an etcd version. See ``published.fetch_newer_releases_cached``."""
     fetch_newer_releases: Callable[[str], ArchiveChecksums]
     """Returns the same releases without a cache, and raises Refused if GitHub cannot be reached."""
+    fetch_checksums: Callable[[str], Mapping[str, str]]
+    """Returns the published checksums of an etcd release by architecture, and raises Refused if there are none."""
     download: Callable[[str, Iterable[str]], bytes] = download_verified
     """Returns the content of an internet URL if its SHA-256 is in the list. Raises OSError or ValueError."""
     open_copy_bucket: Callable[[str], CopyBucket] = CopyBucket
@@ -81,6 +83,7 @@ def create_services() -> Services:
         clock=time,
         find_published_releases=published.fetch_newer_releases_cached,
         fetch_newer_releases=published.fetch_newer_releases,
+        fetch_checksums=published.fetch_checksums,
     )
 
 

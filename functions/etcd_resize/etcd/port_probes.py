@@ -19,6 +19,7 @@ import grpc
 from etcd3 import etcdrpc
 
 from etcd_resize.etcd import client
+from etcd_resize.model.member_activity import V2_REQUESTS, parse_member_activity
 from etcd_resize.model.membership import Credentials, User, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
 
@@ -81,8 +82,10 @@ def _probe_client_port(url: str, credentials: Credentials | None, user: User | N
             probe, requires_certificate={"accepted": False, "rejected": True}.get(anonymous.connection)
         )
     metrics = client.fetch_http_page(url, "/metrics", credentials) or ""
+    activity = parse_member_activity(metrics)
     probe = replace(
         probe,
+        v2_requests=activity.requests[V2_REQUESTS] if activity else None,
         quota=_parse_gauge(metrics, "etcd_server_quota_backend_bytes"),
         database_size=_parse_gauge(metrics, "etcd_mvcc_db_total_size_in_bytes"),
     )
@@ -107,7 +110,7 @@ def _probe_authentication(probe: PortProbe, credentials: Credentials | None, use
             login_error = ""
         except grpc.RpcError as error:
             login_error = client.describe_rpc_error(error)
-    if "authentication is not enabled" in login_error:
+    if client.AUTH_DISABLED_MESSAGE in login_error:
         return replace(probe, has_authentication=False)
     if login_error and not client.diagnose_auth_error(login_error, client.DUMMY_USER):
         return probe

@@ -34,6 +34,9 @@ class PortProbe:
     quota: int | None = None
     """The member's quota in bytes, which is negative if the member has no limit."""
     database_size: int | None = None
+    v2_requests: int | None = None
+    """How many requests for v2 keys the member has received since its start. The functions send none: they only list
+    the members, which etcd does not count."""
 
 
 @dataclass(frozen=True)

@@ -15,6 +15,7 @@
 - ``vpc``: plan DNS records and the S3 endpoint.
 - ``users``: manage the users of the databases that share a cluster.
 - ``v2_api``: guard the upgrade to etcd 3.6.
+- ``join_version``: keep a migration from changing the cluster's minor version.
 - ``advertised_urls``: validate the URLs of an existing cluster.
 - ``rules``: detect the conditions that block a change. These are etcd's own rules, and the source is cited where a
   rule is not obvious.

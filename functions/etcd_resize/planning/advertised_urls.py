@@ -13,6 +13,7 @@ from etcd_resize.model.membership import ClusterView, Member, format_hex_id, par
 from etcd_resize.model.plan import Refuse
 
 _UNREACHABLE_TEXT = "which no other machine can reach"
+_DNS_REMEDY = "add the name to a private hosted zone"
 _LOOPBACK_NETWORKS = (ip_network("127.0.0.0/16"), ip_network("::1"))
 """The addresses that always refer to the local host: 127.0.0.1, and 127.0.1.1, which Debian uses for its own host
 name. Other loopback addresses are allowed, because the playground assigns them to machines that run as processes."""
@@ -46,9 +47,10 @@ def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Coll
         }
         if urls:
             places = " and ".join(f"the {port} URL {url}" for port, url in urls.items())
-            return Refuse(
-                f"{member.label} advertises {places}, {_UNREACHABLE_TEXT}", _build_remedy(member, urls)
-            )
+            reason, remedy = _UNREACHABLE_TEXT, _build_remedy(member, urls)
+            if all(parse_host(url) in unresolved_names for url in urls.values()):
+                reason, remedy = "which the VPC's DNS does not resolve", f"{_DNS_REMEDY}, or {remedy}"
+            return Refuse(f"{member.label} advertises {places}, {reason}", remedy)
     return None
 
 

@@ -5,10 +5,12 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Problem
+from etcd_resize.etcd.options import format_etcd_options
 from etcd_resize.model.membership import Member, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
 from etcd_resize.model.specs import MAX_QUOTA_BYTES
@@ -61,6 +63,31 @@ def find_join_obstacles(
             ([probe for probe in probes.peers if probe.url in member.peer_urls] for member in members), "peer"
         ),
     ]
+
+
+def find_name_conflict(names: Collection[str], members: Iterable[Member]) -> Problem | None:
+    """Return a problem if a member outside the stack has one of the ``names`` that the stack gives its members."""
+    if taken := [member for member in members if member.name in names]:
+        text = f"{taken[0].label} at {taken[0].peer_urls[0]} already has the name {taken[0].name}"
+        return Problem("foreign", text, "choose another ClusterName, or remove that member")
+    return None
+
+
+def find_v2_client_obstacle(clients: Iterable[PortProbe], options: Mapping[str, str]) -> Problem | None:
+    """Return a problem if clients have used the v2 API. Call this if the new members would not serve that API.
+
+    Such clients discover the new members by themselves, and then find no keys there. Patroni demotes its primary
+    in that case. ``options`` is the parsed value of the parameter EtcdOptions.
+    """
+    if not (urls := [probe.url for probe in clients if probe.v2_requests]):
+        return None
+    value = format_etcd_options(tuple({**options, "enable-v2": "true"}.items()))
+    return Problem(
+        "client",
+        f"clients have used the v2 API of {urls[0]} since its start, and would fail on new members, which do not"
+        " serve that API",
+        f"set {shlex.quote(f'EtcdOptions={value}')}",
+    )
 
 
 def find_join_warnings(settings: NewMemberSettings, probes: PortProbes) -> Iterator[Problem]:

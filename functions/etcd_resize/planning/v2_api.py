@@ -49,13 +49,18 @@ def build_upgrade_error(v2_members: Sequence[str]) -> Refused:
     )
 
 
+def is_served_by_new_members(version: str, user_config: bytes) -> bool:
+    """Return whether new members of ``version`` serve the v2 API. ``user_config`` has the user's etcd options."""
+    return is_supported_by(version) and bool(_V2_ENABLED_PATTERN.search(user_config))
+
+
 def build_v2_api_loss_warning(v2_members: Sequence[str], version: str, user_config: bytes) -> str:
     """Return a warning if existing members serve etcd's v2 API, but new members of ``version`` would not.
 
     ``user_config`` is the part of ``BaseUserData`` that configures etcd. The result is empty if v2 clients are not
     affected.
     """
-    if not v2_members or (is_supported_by(version) and _V2_ENABLED_PATTERN.search(user_config)):
+    if not v2_members or is_served_by_new_members(version, user_config):
         return ""
     advice = ", or set ETCD_ENABLE_V2=true in BaseUserData" if is_supported_by(version) else ""
     return (

@@ -446,9 +446,10 @@ def test_image_has_root_device_and_architecture_and_missing_one_is_refused(
 ) -> None:
     request = {"ImageIds": ["ami-0123456789abcdef0"]}
     response = {"RootDeviceName": "/dev/sda1", "Architecture": "arm64", "OwnerId": "099720109477"}
+    response["Name"] = "ubuntu"
     ec2.add_response("describe_images", {"Images": [response]}, request)
     assert instances.describe_image("ami-0123456789abcdef0") == ImageDescription(
-        "/dev/sda1", "arm64", "099720109477"
+        "/dev/sda1", "arm64", "099720109477", name="ubuntu"
     )
     ec2.add_client_error("describe_images", "InvalidAMIID.NotFound", "it does not exist")
     with pytest.raises(Refused, match=r"^cannot look up the image ami-0a: InvalidAMIID.NotFound"):

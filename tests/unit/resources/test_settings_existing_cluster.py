@@ -40,9 +40,7 @@ class JoiningStack(FakeStack):
 WILDCARD_ADDRESS = "0.0.0.0"  # noqa: S104 - somebody else's etcd listens there
 
 
-@pytest.mark.parametrize(
-    "host", ["localhost", "127.0.0.1", "127.0.1.1", WILDCARD_ADDRESS, "[::]", "[::1]", "pg1.lan"]
-)
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.0.1.1", WILDCARD_ADDRESS, "[::]", "[::1]"])
 def test_unreachable_advertised_urls_are_refused_with_remedy(host: str) -> None:
     with pytest.raises(Refused) as refusal:
         JoiningStack(peer=f"http://{host}:2380").send_settings_event("Create")
@@ -68,6 +66,24 @@ def test_unreachable_advertised_urls_are_refused_with_remedy(host: str) -> None:
 def test_cluster_with_reachable_urls_is_joined(host: str) -> None:
     """The join also works with a short host name that each instance completes, or if only one URL is reachable."""
     JoiningStack(client=f"http://{host}:2379", peer=f"http://{host}:2380").send_settings_event("Create")
+
+
+def test_refusal_of_a_name_from_etc_hosts_names_dns() -> None:
+    with pytest.raises(
+        Refused, match="the VPC's DNS does not resolve: add the name to a private hosted zone"
+    ) as refusal:
+        JoiningStack(client="http://pg1.lan:2379", peer="http://pg1.lan:2380").send_settings_event("Create")
+    assert "..." not in str(refusal.value)
+
+
+def test_taken_member_name_is_refused_before_an_instance_is_launched() -> None:
+    world = FakeStack(existing={"pg1": "10.9.0.1", "etcd-2": "10.9.0.2", "pg3": "10.9.0.3"})
+    with pytest.raises(Refused, match="already has the name etcd-2: choose another ClusterName"):
+        world.send_settings_event("Create", ClusterSize="2")
+    world.send_settings_event("Create", ClusterSize="1")
+    world.create_cluster(1)
+    with pytest.raises(Refused, match="already has the name etcd-2: remove that member"):
+        world.send_settings_event(ClusterSize="2")
 
 
 def test_host_name_defined_in_user_data_is_accepted() -> None:
