@@ -10,7 +10,11 @@ from etcd_resize.model.adoption import (
     AdoptionSurvey,
     ClientTraffic,
 )
+from etcd_resize.model.membership import format_hex_id
+from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.join_version import describe_final_upgrade
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis.v2_keys import describe_snapshot_gap
 
 
 def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
@@ -31,6 +35,19 @@ def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
         yield "  The certificates of the clients and of the old members stay valid."
         yield f"Warning: {SHARED_CA_WARNING}"
     yield from _describe_compaction(survey)
+
+
+def describe_lasting_effects(stack: Stack, survey: AdoptionSurvey, report: HealthReport) -> Iterator[str]:
+    """Yield warnings about what the snapshot cannot bring back: the older minor version, and the v2 keys."""
+    old_ids = {*map(format_hex_id, survey.old_member_ids)}
+    # An old member that is down does not tell its version, but the last deployment has recorded the lowest one.
+    are_known = all(old.member.health.version for old in survey.old_members)
+    cluster_version = report.version if are_known else stack.outputs.get("EtcdVersion", "")
+    own_versions = [member.version for member in report.members if member.id not in old_ids]
+    if upgrade := describe_final_upgrade(cluster_version, own_versions):
+        yield f"Warning: {upgrade}."
+    if gap := describe_snapshot_gap(report):
+        yield f"Warning: {gap}"
 
 
 def describe_traffic(traffic: ClientTraffic | None) -> str:

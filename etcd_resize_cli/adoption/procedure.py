@@ -14,10 +14,11 @@ from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, find_instances
 from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION, AdoptionSurvey
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.adoption import find_obstacles, find_risks
-from etcd_resize_cli.adoption.preview import describe_adoption, describe_traffic
+from etcd_resize_cli.adoption.preview import describe_adoption, describe_lasting_effects, describe_traffic
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stacks import (
     Stack,
+    fetch_health_report,
     get_cluster_stack,
     invoke_function_or_require_upgrade,
     require_updatable,
@@ -42,7 +43,12 @@ class Adoption:
     def run(self) -> None:
         """Show the plan, and carry it out unless this is a dry run. Raise CommandError if it is refused or fails."""
         survey, echo = self._survey_cluster(), self.changer.echo
-        echo("\n".join(describe_adoption(self.stack, survey)))
+        report = fetch_health_report(self.changer.account, self.stack)
+        lines = [
+            *describe_adoption(self.stack, survey),
+            *describe_lasting_effects(self.stack, survey, report),
+        ]
+        echo("\n".join(lines))
         self._require_no_obstacles(survey, "Nothing was changed")
         for risk in find_risks(survey):
             echo(f"Warning: {risk.text}.")

@@ -20,6 +20,7 @@ from etcd_resize.planning.assessment import (
     assess_cluster,
 )
 from etcd_resize_cli import formatting
+from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -180,7 +181,8 @@ def describe_whether_deletion_takes_snapshot(report: HealthReport) -> str:
             "stays, but gets no last snapshot, because the cluster does not answer.\nIf you need its newest data, run"
             " etcd-resize restart first, with the names of its members."
         )
-    return "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after that."
+    text = "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after that."
+    return "\n".join(filter(None, (text, v2_keys.describe_snapshot_gap(report))))
 
 
 def find_reason_final_snapshot_would_fail(report: HealthReport, stopped: Sequence[str]) -> str:

@@ -41,6 +41,7 @@ from etcd_resize.planning.recovery_sources import (
     indicates_damaged_data,
     may_indicate_damaged_data,
 )
+from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import client_advice, confirmation
@@ -136,6 +137,7 @@ class Recovery:
                 [
                     f"{self._name}: {headline}",
                     *confirmation.describe_quorum_recovery(preview, self._leases),
+                    *self._describe_v2_loss(),
                     *client_advice.describe_client_steps(summary),
                 ]
             )
@@ -164,6 +166,7 @@ class Recovery:
                 "No member has its data any more. New instances begin with the newest snapshot:",
                 self._operations.describe_snapshot(uri),
                 "All writes since then are lost.",
+                *self._describe_v2_loss(),
                 *client_advice.describe_client_steps(None),
             ]
         )
@@ -242,6 +245,7 @@ class Recovery:
             f"{self._name} goes back to this snapshot, and does not answer for about a minute:",
             description,
             *confirmation.describe_restore(preview, users, self._leases),
+            *self._describe_v2_loss(),
             *client_advice.describe_client_steps(summary, had_users=bool(users)),
         ]
         if dry_run:
@@ -304,6 +308,10 @@ class Recovery:
     def _print_remaining_client_steps(self) -> None:
         for line in self._remaining_client_steps:
             self._console.print(line)
+
+    def _describe_v2_loss(self) -> list[str]:
+        report = v2_keys.fetch_report_or_empty(self._operations.fetch_health_report)
+        return v2_keys.describe_recovery_loss(report, self._operations.stack.outputs.get("EtcdVersion", ""))
 
     # --- The provider function ---
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import sys
 
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import get_cluster_stack, invoke_function
+from etcd_resize_cli.cloud.stacks import fetch_health_report, get_cluster_stack, invoke_function
+from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.subcommands.output import print_function_response
 
 
@@ -25,6 +27,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         return 0
     response = invoke_function(account, stack, "upkeep", {"action": "snapshot"})
     print(response.get("Snapshot") or " ".join(response.values()))
+    report = v2_keys.fetch_report_or_empty(lambda: fetch_health_report(account, stack))
+    if warning := v2_keys.describe_snapshot_gap(report):
+        print(f"Warning: {warning}", file=sys.stderr)
     if arguments.check:
         print_function_response(invoke_function(account, stack, "check", {}))
     return 0

@@ -27,6 +27,7 @@ from etcd_resize_cli.diagnosis import (
     observation,
     prefixes,
     summary,
+    v2_keys,
 )
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.json_status import build_status_document
@@ -106,6 +107,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print("", *summary.format_member_table(situation.report, situation.instances), sep="\n")
         notes = (
             summary.format_snapshot_copy_age(situation.report),
+            v2_keys.describe_snapshot_gap(situation.report),
             summary.format_patch_release_notice(situation.report),
         )
         for text in filter(None, (*notes, summary.format_outdated_members_notice(stack.outputs))):

@@ -15,6 +15,7 @@ from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.adoption import REMOVE_ACTION
 from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.report import HealthReport, build_reported_member
 from etcd_resize_cli.adoption import procedure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -38,6 +39,14 @@ class JoinedStack(FakeStack):
     def invoke(self, event: Mapping[str, Any]) -> dict[str, Any]:
         return run_maintenance_action(self.stack(), event, self.budget)
 
+    def build_report(self) -> HealthReport:
+        view = self.stack().connect(self.stack().state).view()
+        members = (
+            replace(build_reported_member(member, view), serves_v2=self.etcd.serves_v2)
+            for member in view.members
+        )
+        return HealthReport(version=view.version, members=tuple(members))
+
     def adopt(self, *, force: bool = False, dry_run: bool = False, asks: bool = False) -> str:
         changer = Mock(console=Console(file=StringIO()), echo=self.printed.append, dry_run=dry_run)
         changer.update = lambda _, parameters: self.resize(len(self.member_entries), **parameters)
@@ -57,7 +66,19 @@ def world(monkeypatch: pytest.MonkeyPatch) -> JoinedStack:
     monkeypatch.setattr(procedure, "invoke_function_or_require_upgrade", lambda *call: world.invoke(call[-1]))
     monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(procedure, "find_instances", lambda *_: [])
+    monkeypatch.setattr(procedure, "fetch_health_report", lambda *_: world.build_report())
     return world
+
+
+def test_upgrade_and_v2_keys_are_named_before_the_confirmation(world: JoinedStack) -> None:
+    assert "Warning" not in world.adopt(dry_run=True)
+    world.etcd.versions = {
+        world.ids[name]: "3.4.23" if name in OLD_MEMBERS else "3.5.16" for name in world.ids
+    }
+    world.etcd.serves_v2 = True
+    printed = world.adopt(dry_run=True)
+    assert "upgrades the cluster from etcd 3.4.23 to 3.5.16 for good" in printed
+    assert "Snapshots lack the keys of the v2 API" in printed
 
 
 def test_snapshot_and_leadership_come_before_the_first_removal(world: JoinedStack) -> None:

@@ -125,6 +125,17 @@ def test_silent_member_is_given_up_without_the_flag_if_another_member_has_data()
     assert count_writes(world) == 2
 
 
+def test_restore_and_rebuild_say_that_v2_keys_are_lost() -> None:
+    world = create_stack(3, EtcdVersion="3.5.36")
+    for serves_v2 in (False, True):
+        world.etcd.serves_v2, operations = serves_v2, SimulatedOperations(world)
+        Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=True)
+        assert ("v2 API" in operations.output.getvalue()) == serves_v2
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+    assert "the v2 API. If they do, all its keys are lost" in repair(world)
+
+
 def test_member_that_does_not_exist_cannot_be_given_up() -> None:
     with pytest.raises(CommandError, match="there is no member etcd-9: the members are etcd-1"):
         repair(create_stack(1), ("etcd-9",))

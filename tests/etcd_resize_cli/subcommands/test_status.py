@@ -42,6 +42,14 @@ def test_finding_that_names_a_page_is_followed_by_the_help_command(
     assert f"{page}\nTo read the page, run: etcd-resize help {page}\n" in capsys.readouterr().out
 
 
+def test_v2_keys_are_named_without_changing_the_verdict(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(REPORT["members"][0], "serves_v2", value=True)
+    assert FakeAccount("etcd").run_command("status") == 0
+    assert "Snapshots lack the keys of the v2 API" in capsys.readouterr().out
+
+
 def test_json_needs_no_permission_for_ec2(capsys: pytest.CaptureFixture[str]) -> None:
     def deny_ec2(operation: str, _: object) -> None:
         if operation == "describe_instances":
