@@ -148,9 +148,7 @@ def _predict_new_etcd(stack: Stack, cluster_version: str) -> join_version.NewEtc
         return None
     version = source.version
     if not (source.release or source.image) and RENDERERS[settings.dialect].install_method == "archive":
-        version = join_version.find_packaged_version(
-            stack.services.instances.describe_image(settings.image_id)
-        )
+        version = releases.find_debian_package_version(stack.stored_settings.image_name)
     return join_version.NewEtcd(version, bool(settings.version.name or settings.release or settings.image))
 
 

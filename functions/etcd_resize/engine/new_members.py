@@ -19,9 +19,6 @@ from etcd_resize.model.records import State, StoredSettings, parse_stack_name
 from etcd_resize.planning import new_members as decisions
 from etcd_resize.planning.new_members import JoinObstacle, NewMember, RunningCluster
 
-_DEBIAN_ETCD_VERSIONS = {"12": "3.4.23", "13": "3.5.16"}
-"""The version of the package etcd-server, by Debian release. It stays the same for the life of a release."""
-_DEBIAN_IMAGE_NAME_PATTERN = re.compile(r"debian-([0-9]+)-(?:arm64|amd64)-[0-9-]+")
 _CUSTOM_ETCD_PATTERN = re.compile(rb"etcd|\bapt\b", re.IGNORECASE)
 """Matches a ``BaseUserData`` that may install another etcd than the distribution's."""
 
@@ -134,13 +131,12 @@ def _predict_distribution_version(settings: Settings, image_name: str, cluster: 
 
     No prediction is made if a member has already joined with the package of this image.
     """
-    name = _DEBIAN_IMAGE_NAME_PATTERN.fullmatch(image_name)
     has_joined = any(
         (managed.image, managed.launch_settings.get("EtcdVersion"))
         == (settings.image_id, releases.DISTRIBUTION)
         for managed in cluster.members
     )
     user_data = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
-    if not name or has_joined or _CUSTOM_ETCD_PATTERN.search(user_data):
+    if has_joined or _CUSTOM_ETCD_PATTERN.search(user_data):
         return ""
-    return _DEBIAN_ETCD_VERSIONS.get(name[1], "")
+    return releases.find_debian_package_version(image_name)

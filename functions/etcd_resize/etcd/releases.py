@@ -282,6 +282,10 @@ DISTRIBUTION = "distribution"
 """The name for the etcd of the instance's operating system: Debian's package, or the image in Flatcar's systemd
 unit."""
 
+_DEBIAN_ETCD_VERSIONS = {"12": "3.4.23", "13": "3.5.16"}
+"""The version of the package etcd-server, by Debian release. It stays the same for the life of a release."""
+_DEBIAN_IMAGE_NAME_PATTERN = re.compile(r"debian-([0-9]+)-(?:arm64|amd64)-[0-9-]+")
+
 _INSTALLS_PACKAGE_PATTERN = (
     rb"""^(?:packages:|.{0,999}\binstall\b|\s*-\s)(?:.{0,999}[\s\["',])?etcd-server(?=[\s"',\]=/]|$)"""
 )
@@ -296,6 +300,12 @@ _CORRUPTION_CHECK_PATTERN = re.compile(
 """The pattern for corruption checks in ``BaseUserData``. Feature gates count only on a line about etcd, because
 Kubernetes and other programs also have them."""
 _FIRST_WITH_FEATURE_GATES: Version = (3, 6, 0)
+
+
+def find_debian_package_version(image_name: str) -> str:
+    """Return the version of etcd's package for one of Debian's images, or an empty string for any other image."""
+    name = _DEBIAN_IMAGE_NAME_PATTERN.fullmatch(image_name)
+    return _DEBIAN_ETCD_VERSIONS.get(name[1], "") if name else ""
 
 
 def build_archive_name(version: str, architecture: str) -> str:

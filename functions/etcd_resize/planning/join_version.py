@@ -8,17 +8,10 @@ This module does no I/O.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 from dataclasses import dataclass
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.specs import ImageDescription
-
-DEBIAN_IMAGE_OWNER = "136693071363"
-"""The AWS account that publishes Debian's images."""
-ETCD_VERSION_BY_DEBIAN_RELEASE = {"12": "3.4.23", "13": "3.5.16"}
-"""The version of the package ``etcd-server``, which stays the same for the lifetime of a Debian release."""
 
 
 @dataclass(frozen=True)
@@ -29,12 +22,6 @@ class NewEtcd:
     """The version, or empty if only a running instance can tell it."""
     is_requested: bool
     """Whether the user has chosen it with EtcdVersion, EtcdRelease or EtcdImage."""
-
-
-def find_packaged_version(image: ImageDescription) -> str:
-    """Return the version of etcd that the distribution of an image packages, or an empty string if it is unknown."""
-    match = re.match(r"debian-([0-9]+)-", image.name) if image.owner == DEBIAN_IMAGE_OWNER else None
-    return ETCD_VERSION_BY_DEBIAN_RELEASE.get(match[1], "") if match else ""
 
 
 def describe_unrequested_change(new: NewEtcd, cluster_version: str) -> str:

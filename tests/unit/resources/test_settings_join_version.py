@@ -10,12 +10,12 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import User
-from etcd_resize.planning.join_version import DEBIAN_IMAGE_OWNER
 from tests.support.fake_stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}
 DEBIAN_12, DEBIAN_13 = "debian-12-arm64-20250814-2204", "debian-13-arm64-20250814-2204"
 INSTALLS_PACKAGE = base64.b64encode(b"#cloud-config\npackages: [etcd-server]\n").decode()
+IMAGE_ID = "ami-0123456789abcdef0"
 PINNED_3_4 = f"3.4.23#sha256={'ab' * 32}"
 
 
@@ -25,7 +25,8 @@ def prepare_join(version: str, image: str = DEBIAN_13, *, has_passwords: bool = 
     world.bucket.kept_settings.clear()
     world.settings["EtcdVersion"] = ""
     world.etcd.versions = {member.id: version for member in world.etcd.members}
-    world.instances.owner, world.instances.image_name = DEBIAN_IMAGE_OWNER, image
+    world.settings["ImageId"] = IMAGE_ID
+    world.instances.image_names = {IMAGE_ID: image}
     if has_passwords:
         world.etcd.root = User("root", "secret")
         world.secrets.texts = {"password": "secret"}
@@ -71,12 +72,6 @@ def test_same_or_requested_minor_version_joins(version: str, image: str, setting
         "minor version"
         not in prepare_join(version, image).send_settings_event("Create", **settings)["Warnings"]
     )
-
-
-def test_image_of_another_owner_is_not_taken_for_debian() -> None:
-    world = prepare_join("3.4.23", DEBIAN_12)
-    world.instances.owner = "111111111111"
-    assert "an etcd of unknown version" in read_refusal(world)
 
 
 def test_image_with_its_own_etcd_needs_an_explicit_version() -> None:
