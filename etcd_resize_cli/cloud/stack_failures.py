@@ -15,6 +15,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud.events import (
+    SECONDARY_FAILURE_PATTERN,
     STACK_RESOURCE_TYPE,
     StackEvent,
     extract_error_message,
@@ -68,22 +69,28 @@ def iter_operation_start_times_and_failures(
         events.append(event)
         if is_operation_start(event):
             operation_failures = _collect_failures(cloudformation, events, event["Timestamp"])
-            yield event["Timestamp"], operation_failures or _build_failures_for_cancelled_updates(events)
+            yield event["Timestamp"], operation_failures or _build_failures_for_update_rollbacks(events)
             events = []
 
 
-def _build_failures_for_cancelled_updates(operation: Iterable[StackEvent]) -> list[StackFailure]:
-    """Report the rollback of a cancelled stack update as a failure with the message "the update was cancelled".
+def _build_failures_for_update_rollbacks(operation: Iterable[StackEvent]) -> list[StackFailure]:
+    """Return one failure for each event that starts the rollback of a stack update.
 
-    The result has one failure for each event that starts such a rollback. The caller uses this for an operation in
-    which no resource has failed.
+    The caller uses this for an operation in which no resource has failed.
     """
     return [
-        StackFailure(event["Timestamp"], event["StackName"], "", UPDATE_CANCELLED_MESSAGE)
+        StackFailure(event["Timestamp"], event["StackName"], "", _describe_rollback_reason(event))
         for event in operation
         if event["PhysicalResourceId"] == event["StackId"]
         and event["ResourceStatus"] == "UPDATE_ROLLBACK_IN_PROGRESS"
     ]
+
+
+def _describe_rollback_reason(event: StackEvent) -> str:
+    """Return CloudFormation's own reason for a rollback, such as a refused template, or say that it was cancelled."""
+    reason = extract_error_message(event)
+    is_cancelled = reason in {"", "User Initiated"} or SECONDARY_FAILURE_PATTERN.match(reason)
+    return UPDATE_CANCELLED_MESSAGE if is_cancelled else reason
 
 
 def _collect_failures(

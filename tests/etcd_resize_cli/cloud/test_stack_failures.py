@@ -124,6 +124,14 @@ def test_a_cancelled_update_is_not_explained_with_an_older_failure() -> None:
     ]
 
 
+def test_refused_template_is_not_reported_as_a_cancelled_update() -> None:
+    refusal = "Update of resource type is not permitted."
+    for reason, expected in ((refusal, refusal), ("User Initiated", UPDATE_CANCELLED_MESSAGE)):
+        events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
+        events += [(21, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", reason)]
+        assert get_failure_messages(FakeCloudFormation(root=events)) == [expected]
+
+
 def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
     for history, resolved in (
         ([*FAILED_UPDATE_EVENTS, *SUCCESSFUL_UPDATE_EVENTS], True),
