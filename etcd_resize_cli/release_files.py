@@ -5,10 +5,11 @@ The package build generates the release. In a checkout, the release is assembled
 
 from __future__ import annotations
 
-import subprocess
+import atexit
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import yaml
@@ -30,22 +31,21 @@ def get_or_build_release_folder() -> Path:
     return folder if (folder / MAIN_TEMPLATE_NAME).exists() else _build_release_from_checkout()
 
 
+@cache
 def _build_release_from_checkout() -> Path:
     """Build the templates, functions and layers from the source checkout, and return the output folder.
 
-    The output of ``sam build`` is reused if it is up to date. Raise CommandError if the build fails.
+    Each process builds into its own temporary folder, and never reads the output of ``sam build``, because another
+    deployment from the same checkout could replace a shared folder at any time. Raise CommandError if the build fails.
     """
     from layers.build import BuildError  # noqa: PLC0415 - only a checkout has this module
     from scripts import release  # noqa: PLC0415 - only a checkout has this module
 
-    subprocess.run(["sh", "scripts/stale_build.sh"], cwd=CHECKOUT_DIR, check=True, capture_output=True)
-    built = CHECKOUT_DIR / ".aws-sam/run-make-build-first"
-    folder = CHECKOUT_DIR / "build/release"
+    scratch = TemporaryDirectory(prefix="etcd-resize-")
+    atexit.register(scratch.cleanup)
+    folder = Path(scratch.name, "release")
     try:
-        if (built / MAIN_TEMPLATE_NAME).exists():
-            release.write_zips_templates_and_release_files(built, folder)
-        else:
-            release.build_and_write_artifacts(folder)
+        release.build_and_write_artifacts(folder)
     except BuildError as error:
         raise CommandError(str(error)) from error
     return folder
