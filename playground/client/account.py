@@ -218,12 +218,12 @@ class Account(StackReader):
 
     @property
     def tool_dirs(self) -> list[Path]:
-        """Return the directories that contain sam, aws and uv, for use in PATH.
+        """Return the directories that contain sam, etcd-resize, aws and uv, for use in PATH.
 
-        A program that is not installed is skipped.
+        The unpatched sam comes first. A program that is not installed is skipped.
         """
         folders = []
-        for tool in (tools.find_sam, tools.find_aws_cli, tools.find_uv):
+        for tool in (tools.find_sam, tools.find_etcd_resize, tools.find_aws_cli, tools.find_uv):
             with contextlib.suppress(tools.ToolMissing):
                 folders.append(tool().parent)
         return folders

@@ -32,8 +32,14 @@ class ToolMissing(Exception):
 
 
 def find_sam() -> Path:
-    """Return the path of the AWS SAM CLI."""
-    return _require_tool(TOOLS_DIR / "sam/bin/sam")
+    """Return the path of a launcher for the AWS SAM CLI as AWS ships it, without the patches of scripts/sam.sh."""
+    _require_tool(TOOLS_DIR / "sam/bin/python")
+    return ROOT / "playground/bin/sam"
+
+
+def find_etcd_resize() -> Path:
+    """Return the path of the checkout's etcd-resize command. The patched sam is in the same directory."""
+    return _require_tool(TOOLS_DIR / "sam/bin/etcd-resize")
 
 
 def find_aws_cli() -> Path:
