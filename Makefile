@@ -247,16 +247,16 @@ format: .venv/stamp ## format the code and apply ruff's automatic fixes
 
 # ---- build, demo, playground ----
 
+# The samconfig.toml of release 0.8 deploys from this folder. layers/build.py links sam's default folder to it.
+BUILD_DIR := .aws-sam/run-make-build-first
+
 .PHONY: build
 build: .tools/sam/stamp ## build the functions and layers for sam deploy, and install etcd-resize next to sam
-	@# Do not overwrite a git hook that belongs to something else.
-	@test ! -d .git/hooks || for hook in .git/hooks/post-merge .git/hooks/post-rewrite .git/hooks/post-checkout; do \
-		if test ! -e $$hook || grep -q '^# etcd-resize:' $$hook; then install -m 755 scripts/stale_build.sh $$hook; fi; done
 	@rm -rf .aws-sam
 	@echo "build: the functions and their packages"
 	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
-	@output=$$($(SAM) build 2>&1) || { echo "$$output"; exit 1; }
-	@$(PREPACK) .aws-sam/run-make-build-first/template.yaml
+	@output=$$($(SAM) build --build-dir $(BUILD_DIR) 2>&1) || { echo "$$output"; exit 1; }
+	@$(PREPACK) $(BUILD_DIR)/template.yaml
 	@echo "build: ready. Create or update the cluster with sam deploy, as README.md says."
 
 .PHONY: release

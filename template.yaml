@@ -611,6 +611,17 @@ Resources:
     Properties:
       BodyS3Location: {Bucket: amzn-s3-demo-none, Key: other-stacks-may-need-the-uploads}
 
+  # Without a build, sam would deploy functions that lack their packages. Only `sam build` replaces this missing path, so
+  # `sam deploy` stops here, before it uploads any code. The real layers cannot serve as the guard, because
+  # `sam build --cached` detects a change of their packages by the checksum of the folder in their ContentUri.
+  BuildGuard:
+    Type: AWS::Serverless::LayerVersion
+    Condition: Never
+    Metadata: {BuildMethod: makefile, ContextPath: layers, ProjectRootDirectory: layers}
+    Properties:
+      ContentUri: run-sam-build-first
+      CompatibleRuntimes: [python3.13]
+
   # --- The provider. It refers to everything that it needs, so that CloudFormation deletes those resources after it ---
 
   Provider:

@@ -10,6 +10,7 @@ result. This module uses only the standard library.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -24,10 +25,17 @@ LAYERS = {
     "CertificatesArm64": ("certificates", "aarch64-manylinux2014"),
     "CertificatesX8664": ("certificates", "x86_64-manylinux2014"),
 }
-"""The lock file and the platform of each layer. All other resources are functions, which share the same code."""
+"""The lock file and the platform of each layer. The functions all share the same code."""
+GUARD_RESOURCE = "BuildGuard"
+"""The layer that keeps sam from deploying the template without a build. It is never created."""
+SAM_BUILD_FOLDERS = ("build", "run-make-build-first")
+"""The folders in .aws-sam from which sam deploys: its default, and the one in the samconfig.toml of release 0.8."""
+ARCHIVES_FOLDER = "archives"
+"""The subfolder of a build into which scripts/prepack.py writes its zip files."""
 UNUSED_FILE_GLOBS = ("tests", "__pycache__", "*.pyi", "*.pyx", "*.pxd")
 """The files in the packages that are never imported."""
 SYSTEM_CERTIFICATES_FILE = Path("/etc/ssl/certs/ca-certificates.crt")
+INSTALL_UV_ADVICE = "Remove the cause, or install uv yourself and put it on the PATH."
 
 
 class BuildError(Exception):
@@ -40,20 +48,90 @@ def build_resource(resource: str, folder: Path) -> None:
         packages = folder / "python"
         _install_packages(*LAYERS[resource], packages)
         _remove_unneeded_files(packages)
+    elif resource == GUARD_RESOURCE:
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "unused").touch()  # sam refuses to upload an empty folder.
     else:
         ignored = shutil.ignore_patterns("__pycache__", ".*", "*.proto")
         shutil.copytree(CHECKOUT_DIR / "functions/etcd_resize", folder / "etcd_resize", ignore=ignored)
 
 
-def find_uv() -> str:
-    """Return the path of uv from the variable UV, the checkout's tools or the PATH, or raise BuildError."""
-    candidates = (os.environ.get("UV"), str(CHECKOUT_DIR / ".tools/uv/bin/uv"), "uv")
-    path = next(
-        (program for candidate in candidates if candidate and (program := shutil.which(candidate))), None
+def link_other_build_folder(build: Path) -> None:
+    """Replace the other folder of ``SAM_BUILD_FOLDERS`` with links into this build.
+
+    ``sam deploy`` then finds the newest build, whichever samconfig.toml it reads. Each entry gets its own link,
+    because ``sam build`` fails if its whole folder is a link. Do nothing if ``build`` is not one of these folders,
+    as in the build of a template that nests ours.
+    """
+    if build.parent.name != ".aws-sam" or build.name not in SAM_BUILD_FOLDERS:
+        return
+    (other,) = (build.with_name(name) for name in SAM_BUILD_FOLDERS if name != build.name)
+    # sam has not written all entries yet. It creates a folder for each function, layer and nested stack.
+    resources = re.findall(
+        r"^  (\w+):.*\n    Type: AWS::(?:Serverless::\w+|CloudFormation::Stack)",
+        (CHECKOUT_DIR / "template.yaml").read_text(encoding="utf-8"),
+        re.MULTILINE,
     )
-    if not path:
-        raise BuildError("uv is missing: install it (pip install uv), or type make tools in a checkout")
-    return path
+    if other.exists():
+        shutil.rmtree(other)
+    other.mkdir()
+    for name in (*resources, ARCHIVES_FOLDER, "template.yaml"):
+        (other / name).symlink_to(Path("..", build.name, name))
+
+
+def find_or_install_uv() -> str:
+    """Return the path of uv from the variable UV, the checkout's tools or the PATH.
+
+    If there is none, install the pinned version into the checkout's tools. Raise BuildError if that fails.
+    """
+    own_uv = CHECKOUT_DIR / ".tools/uv/bin/uv"
+    for candidate in (os.environ.get("UV"), str(own_uv), "uv"):
+        if candidate and (program := shutil.which(candidate)):
+            return program
+    try:
+        _install_uv(own_uv)
+    except OSError as error:
+        raise BuildError(f"uv is missing, and cannot be installed: {error}. {INSTALL_UV_ADVICE}") from error
+    return str(own_uv)
+
+
+def _install_uv(program: Path) -> None:
+    """Run the bootstrap script, unless the parallel build of another layer has installed uv in the meantime."""
+    import fcntl  # noqa: PLC0415 - Windows lacks it, and pip brings its own uv when it builds the wheel there
+
+    program.parent.mkdir(parents=True, exist_ok=True)
+    with program.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if os.access(program, os.X_OK):
+            return
+        process = _run_command(["sh", str(CHECKOUT_DIR / "scripts/tools/bootstrap.sh")])
+    if process.returncode:
+        raise BuildError(
+            f"{process.stdout.strip()}\n\nuv is missing, and its installation has failed for the reason above."
+            f" {INSTALL_UV_ADVICE}"
+        )
+
+
+def _find_python() -> str:
+    """Return the Python that the bootstrap script has chosen, or else the one that runs this script.
+
+    The first build starts with the system's python3, which can be too old for the pinned setuptools.
+    """
+    choice = CHECKOUT_DIR / ".tools/python"
+    return (choice.exists() and shutil.which(choice.read_text(encoding="utf-8").strip())) or sys.executable
+
+
+def _run_command(command: list[str]) -> subprocess.CompletedProcess[str]:
+    """Run an installer, and return its exit status and its combined output."""
+    return subprocess.run(
+        command,
+        env=_build_uv_environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
 
 
 def _build_uv_environment() -> dict[str, str]:
@@ -71,21 +149,17 @@ def _build_uv_environment() -> dict[str, str]:
 
 def _install_packages(lock_name: str, platform: str, target: Path) -> None:
     """Install the packages of a lock file into a folder, for Lambda's platform and Python version."""
-    process = subprocess.run(
-        [
-            *(find_uv(), "pip", "install", "--quiet", "--link-mode", "copy", "--require-hashes", "--no-deps"),
-            *("--requirements", str(CHECKOUT_DIR / f"layers/{lock_name}.txt")),
-            *("--build-constraints", str(CHECKOUT_DIR / "requirements/build.txt")),
-            *("--target", str(target), "--python", sys.executable),
-            *("--python-platform", platform, "--python-version", LAMBDA_PYTHON_VERSION),
-        ],
-        env=_build_uv_environment(),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
+    command = [
+        *(find_or_install_uv(), "pip", "install", "--quiet", "--link-mode", "copy"),
+        *("--require-hashes", "--no-deps", "--requirements", str(CHECKOUT_DIR / f"layers/{lock_name}.txt")),
+        *("--build-constraints", str(CHECKOUT_DIR / "requirements/build.txt")),
+        *("--target", str(target), "--python", _find_python()),
+        *("--python-platform", platform, "--python-version", LAMBDA_PYTHON_VERSION),
+    ]
+    # Try uv's cache first, so that only the first build needs the package index.
+    if _run_command([*command, "--offline"]).returncode == 0:
+        return
+    process = _run_command(command)
     if process.returncode:
         raise BuildError(
             f"{process.stdout.strip()}\n\nuv could not fetch the packages for Lambda, and says why above. If it did not"
@@ -110,8 +184,16 @@ def _remove_unneeded_files(packages: Path) -> None:
             path.unlink(missing_ok=True)
 
 
-if __name__ == "__main__":
+def main(resource: str, folder: Path) -> str | None:
+    """Build one resource for sam. Return an error message, or None on success."""
     try:
-        build_resource(sys.argv[1], Path(sys.argv[2]))
+        build_resource(resource, folder)
     except BuildError as problem:
-        sys.exit(str(problem))
+        return str(problem)
+    if resource == "Provider":  # sam builds the resources in parallel, so only one of them writes the links.
+        link_other_build_folder(folder.parent)
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1], Path(sys.argv[2])))

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import yaml
 
+from layers.build import ARCHIVES_FOLDER
 from scripts.release import hash_files, zip_folder
 
 FOLDER_PROPERTIES = ("CodeUri", "ContentUri")
@@ -30,6 +31,7 @@ def zip_code_and_convert_templates_to_json(template: Path) -> None:
     """
     archives: dict[Path, Path] = {}
     texts = _render_templates_with_zip_paths(template, template.parent, archives)
+    (template.parent / ARCHIVES_FOLDER).mkdir(exist_ok=True)
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda archive: archive.write_bytes(zip_folder(archives[archive])), archives))
     for file, text in texts.items():
@@ -56,7 +58,7 @@ def _render_templates_with_zip_paths(
                 texts |= _render_templates_with_zip_paths(template.parent / value, build_dir, archives)
             elif name in FOLDER_PROPERTIES and (folder := template.parent / value).is_dir():
                 # Functions with the same code share one archive.
-                archive = build_dir.resolve() / f"{hash_files(folder)}.zip"
+                archive = build_dir.resolve() / ARCHIVES_FOLDER / f"{hash_files(folder)}.zip"
                 archives[archive] = folder
                 properties[name] = os.path.relpath(archive, template.parent.resolve())
     return texts | {template: json.dumps(document, indent=1)}

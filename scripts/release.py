@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from layers.build import build_resource, find_uv
+from layers.build import build_resource, find_or_install_uv
 
 ROOT = Path(__file__).resolve().parent.parent
 TEMPLATE_NAMES = ("template.yaml", "member.yaml", "watch.yaml", "network.yaml", "role.yaml")
@@ -96,7 +96,8 @@ def list_release_blockers(checkout: Path = ROOT) -> list[str]:
 def build_release(folder: Path) -> None:
     """Write the complete release of this checkout into a folder, including the wheel and SHA256SUMS."""
     shutil.rmtree(folder, ignore_errors=True)
-    command = [find_uv(), "build", "--quiet", "--wheel", "--no-create-gitignore", "--out-dir", str(folder)]
+    command = [find_or_install_uv(), "build", "--quiet", "--wheel", "--no-create-gitignore"]
+    command += ["--out-dir", str(folder)]
     command += ["--build-constraints", str(ROOT / "requirements/wheel.txt"), "--require-hashes"]
     subprocess.run([*command, "--python", sys.executable, str(ROOT)], check=True)
     (wheel,) = folder.glob("*.whl")
@@ -180,13 +181,14 @@ def zip_folder(folder: Path) -> bytes:
 
 def replace_local_paths_with_s3_urls(template: str, packages: Mapping[str, str]) -> str:
     """Replace the local paths of code and nested templates with S3 URLs, and return the template's new text."""
+    functions_url = f"s3://{LOCATION_PLACEHOLDER}/{packages['Provider']}"
     lines, resource = [], ""
     for line in template.splitlines(keepends=True):
         if match := re.match(r"  (\w+):", line):
             resource = match[1]
-        rewritten = line.replace(
-            "CodeUri: functions/", f"CodeUri: s3://{LOCATION_PLACEHOLDER}/{packages['Provider']}"
-        )
+        rewritten = line.replace("CodeUri: functions/", f"CodeUri: {functions_url}")
+        # The build guard is never created, but the SAM transform demands an S3 URL.
+        rewritten = rewritten.replace("ContentUri: run-sam-build-first", f"ContentUri: {functions_url}")
         rewritten = rewritten.replace(
             "ContentUri: layers/", f"ContentUri: s3://{LOCATION_PLACEHOLDER}/{packages.get(resource)}"
         )

@@ -203,7 +203,7 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("Update of resource type is not permitted",),
         "You deployed another template over a stack. For a stack of an [example](../../examples/README.md), build"
-        " that example, then add `--config-env example` to `sam deploy`. For any other stack, run `make build`,"
+        " that example, then add `--config-env example` to `sam deploy`. For any other stack, run `sam build`,"
         " then `sam deploy` without this option.",
     ),
     Advice(

@@ -38,7 +38,7 @@ class Unbuilt(EtcdResizeError):
     def __init__(self, import_error: ImportError) -> None:
         super().__init__(
             f"the function was deployed without its packages ({import_error})",
-            "run make build, then sam deploy without --template-file",
+            "run sam build, then sam deploy without --template-file",
         )
 
 

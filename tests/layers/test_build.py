@@ -1,24 +1,74 @@
-"""Test that a failed build of the Lambda layers says what to do."""
+"""Test how the build of the Lambda layers finds uv, reports failures, and links its output."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from layers import build
 from playground.host.tools import ROOT
+from scripts.interface import files
 
 
-def test_missing_uv_is_reported_with_install_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.fixture
+def bootstrap_script(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """Create an empty checkout on a computer without uv, and return the path for its bootstrap script."""
+    programs, script = tmp_path / "bin", tmp_path / "scripts/tools/bootstrap.sh"
+    programs.mkdir()
+    for name in ("sh", "cp"):
+        (programs / name).symlink_to(shutil.which(name) or name)
+    script.parent.mkdir(parents=True)
     monkeypatch.delenv("UV", raising=False)
-    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("PATH", str(programs))
     monkeypatch.setattr(build, "CHECKOUT_DIR", tmp_path)
-    with pytest.raises(build.BuildError, match=r"^uv is missing: install it \(pip install uv\)"):
+    monkeypatch.chdir(tmp_path)
+    return script
+
+
+def test_parallel_builds_install_a_missing_uv_once(bootstrap_script: Path, tmp_path: Path) -> None:
+    bootstrap_script.write_text("echo run >>runs; cp bin/sh .tools/uv/bin/uv\n", encoding="utf-8")
+    with ThreadPoolExecutor(len(build.LAYERS)) as pool:
+        programs = set(pool.map(lambda _: build.find_or_install_uv(), build.LAYERS))
+    assert programs == {str(tmp_path / ".tools/uv/bin/uv")}
+    assert (tmp_path / "runs").read_text(encoding="utf-8") == "run\n"
+
+
+def test_failed_installation_of_uv_is_reported_with_its_reason(
+    bootstrap_script: Path, tmp_path: Path
+) -> None:
+    bootstrap_script.write_text("echo 'found no pip' >&2; exit 1\n", encoding="utf-8")
+    with pytest.raises(build.BuildError, match=r"(?s)^found no pip\n.*install uv yourself"):
         build.build_resource("PackagesArm64", tmp_path / "built")
+
+
+@pytest.mark.parametrize(
+    ("built", "other"), [build.SAM_BUILD_FOLDERS, build.SAM_BUILD_FOLDERS[::-1]], ids=build.SAM_BUILD_FOLDERS
+)
+def test_new_build_replaces_the_older_one_in_the_other_folder(tmp_path: Path, built: str, other: str) -> None:
+    for folder in (other, built):
+        provider = tmp_path / ".aws-sam" / folder / "Provider"
+        shutil.rmtree(provider.parent, ignore_errors=True)  # sam does the same before it builds.
+        assert build.main("Provider", provider) is None
+        provider.with_name("template.yaml").write_text(folder, encoding="utf-8")
+    linked = tmp_path / ".aws-sam" / other
+    assert (linked / "template.yaml").read_text(encoding="utf-8") == built
+    resources = files.load_template(files.read_checkout_files(), "template.yaml")["Resources"]
+    assert {path.name for path in linked.iterdir()} >= {
+        name
+        for name, resource in resources.items()
+        if {"CodeUri", "ContentUri", "TemplateURL"} & resource.get("Properties", {}).keys()
+    }
+
+
+@pytest.mark.parametrize("folder", [".aws-sam/build/Etcd", ".aws-sam/mine", "project/build"])
+def test_build_in_any_other_folder_writes_no_links(tmp_path: Path, folder: str) -> None:
+    assert build.main("Provider", tmp_path / folder / "Provider") is None
+    assert [path for path in tmp_path.rglob("*") if path.is_symlink()] == []
 
 
 def test_network_failure_includes_uv_output_and_proxy_settings(

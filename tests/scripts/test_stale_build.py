@@ -5,26 +5,24 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import tomllib
 from pathlib import Path
 
 import pytest
 
-from playground.host.tools import ROOT
+from layers.build import SAM_BUILD_FOLDERS, link_other_build_folder
 from playground.host.waiting import wait_until
 from tests.support.git_origin import NO_GIT_CONFIG_ENVIRONMENT, OriginRepository
 
-CONFIG = tomllib.loads((ROOT / "samconfig.toml").read_text(encoding="utf-8"))
-BUILT_TEMPLATE_PATH = CONFIG["default"]["deploy"]["parameters"]["template_file"]
 SOURCE_PATH = "functions/etcd_resize/entry.py"
 UNRELATED_FOLDERS = ("bench", "docs", "etcd_resize_cli", "playground", "tests")
 """The folders that neither the build nor the script reads. Copying and committing them would only take time."""
 
 
-def simulate_sam_build(checkout: Path) -> None:
+def simulate_sam_build(checkout: Path, folder: str) -> None:
     """Simulate `sam build`, and wait until new files get a later modification time than its output."""
-    built, clock = checkout / BUILT_TEMPLATE_PATH, checkout / "clock"
+    built, clock = checkout / ".aws-sam" / folder / "template.yaml", checkout / "clock"
     shutil.copytree(checkout / "functions", built.with_name("Provider"))
+    link_other_build_folder(built.parent)
     built.touch()
     wait_until(lambda: clock.touch() or clock.stat().st_mtime_ns > built.stat().st_mtime_ns, "a later time")
 
@@ -49,23 +47,31 @@ def run_in_checkout(checkout: Path, *command: str) -> str:
     ],
 )
 def test_only_changed_build_inputs_discard_the_build(tmp_path: Path, change: str, stale: bool) -> None:  # noqa: FBT001
+    origin = OriginRepository(tmp_path / "origin", UNRELATED_FOLDERS)
+    for folder in SAM_BUILD_FOLDERS:
+        checkout = tmp_path / folder
+        origin.clone(checkout)
+        simulate_sam_build(checkout, folder)
+        message = run_in_checkout(checkout, "sh", "-ec", f"{change}; scripts/stale_build.sh")
+        deployable = [(checkout / ".aws-sam" / name / "template.yaml").exists() for name in SAM_BUILD_FOLDERS]
+        assert deployable == [not stale, not stale]
+        assert message.count("Run make build") == 1 if stale else not message
+
+
+def test_build_of_an_example_is_left_alone(tmp_path: Path) -> None:
     checkout = OriginRepository(tmp_path / "checkout", UNRELATED_FOLDERS).folder
-    simulate_sam_build(checkout)
-    message = run_in_checkout(checkout, "sh", "-ec", f"{change}; scripts/stale_build.sh")
-    assert (checkout / BUILT_TEMPLATE_PATH).exists() != stale
-    assert "Run make build" in message if stale else not message
+    built = checkout / ".aws-sam/build/template.yaml"
+    built.with_name("Etcd").mkdir(parents=True)
+    built.touch()
+    os.utime(built, (1, 1))
+    assert not run_in_checkout(checkout, "scripts/stale_build.sh")
+    assert built.exists()
 
 
-@pytest.mark.parametrize("pull", ["--ff-only", "--rebase"])
-def test_git_pull_discards_the_build_and_user_hooks_are_preserved(tmp_path: Path, pull: str) -> None:
-    origin, clone = OriginRepository(tmp_path / "origin", UNRELATED_FOLDERS), tmp_path / "clone"
-    origin.clone(clone)
-    user_hook = clone / ".git/hooks/post-checkout"
-    user_hook.write_text("the user's", encoding="utf-8")
-    run_in_checkout(clone, "make", "--old-file", ".tools/sam/stamp", "build", "SAM=true", "PREPACK=true")
-    simulate_sam_build(clone)
-    (origin.folder / SOURCE_PATH).write_text("changed", encoding="utf-8")
-    origin.commit()
-    assert "Run make build" in run_in_checkout(clone, "git", "pull", pull)
-    assert not (clone / BUILT_TEMPLATE_PATH).exists()
-    assert user_hook.read_text(encoding="utf-8") == "the user's"
+def test_make_build_installs_no_git_hook(tmp_path: Path) -> None:
+    checkout = OriginRepository(tmp_path / "checkout", UNRELATED_FOLDERS).folder
+    hooks = checkout / ".git/hooks"
+    hooks.mkdir(exist_ok=True)
+    before = set(hooks.iterdir())
+    run_in_checkout(checkout, "make", "--old-file", ".tools/sam/stamp", "build", "SAM=true", "PREPACK=true")
+    assert set(hooks.iterdir()) == before

@@ -1,28 +1,36 @@
-"""Test the README's commands in a real clone: before the build, after it, and after a `git pull` without a build."""
+"""Test the documented ways to deploy from a real clone: with sam as AWS ships it, and with the sam of `make build`."""
 
 from __future__ import annotations
 
-import time
+import os
+import re
+import shlex
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from playground.client.local import Playground
-from playground.host.tools import TOOLS_DIR
+from playground.host.tools import TOOLS_DIR, find_sam
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from scripts.interface import files
+from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 from tests.support.git_origin import OriginRepository
-from tests.support.sam_uploads import list_uploaded_objects
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
 PAGE = read_command_blocks("README.md")
-_, (*BUILD_COMMANDS, CREATE_COMMAND) = PAGE["Create a cluster in your AWS account"]
+_, BUILD_AND_DEPLOY_COMMANDS = PAGE["Create a cluster in your AWS account"]
+(SAMCONFIG_LINES,) = read_code_samples("README.md", "toml")
+((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")[
+    "Install sam with make"
+]
+(((BUILD_EXAMPLE_COMMAND, *_),)) = read_command_blocks("examples/README.md")["Without TLS"]
 (RESIZE_COMMANDS,), (DELETE_COMMANDS,) = PAGE["Resize the cluster"], PAGE["Delete the cluster"]
 HEALTH_COMMANDS, CONNECT_COMMANDS = PAGE["Check the cluster"]
 RESIZING_PAGE = read_command_blocks("docs/guides/resizing.md")
@@ -30,14 +38,19 @@ RESIZING_PAGE = read_command_blocks("docs/guides/resizing.md")
     RESIZING_PAGE["Preview a change"],
     RESIZING_PAGE["Tags and other stack options"],
 )
-REDEPLOY_COMMANDS = read_commands_inline(
-    "docs/reference/parameters.md", "sam deploy --parameter-overrides ClusterSize="
-)
+REDEPLOY_COMMANDS = read_commands_inline("docs/reference/parameters.md", "sam deploy --parameter-overrides")
 CLI_RESIZE_COMMANDS = read_commands_inline("README.md", "etcd-resize resize")
 STACK_NAME = "etcd"
 """The stack name in samconfig.toml."""
-MISSING_BUILD_TIMEOUT_SECONDS = 60
-"""How long sam may take to report that the build is missing. On an idle computer, it takes 2 seconds."""
+PROD_ENVIRONMENT = """
+[prod.deploy.parameters]
+stack_name = "etcd"
+resolve_s3 = true
+capabilities = "CAPABILITY_IAM CAPABILITY_AUTO_EXPAND"
+fail_on_empty_changeset = false
+"""
+RELEASE_0_8 = next(path for path in files.list_release_archives() if path.name == "0.8.0.tar.gz")
+UP_TO_DATE_MESSAGE = "Stack etcd is up to date"
 ROLLBACK_TIMEOUT_SECONDS = 30
 
 
@@ -47,47 +60,31 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
 ) -> None:
     world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
-    assert_nothing_is_deployed(world, desk)
+    remove_uv_from_path(desk)
+    write_readme_settings(desk)  # Only `etcd-resize role` needs an administrator.
+    assert_nothing_is_deployed(world, desk, "sam deploy --config-env prod")
 
-    (desk.folder / ".tools").symlink_to(TOOLS_DIR)
-    built = desk.run_and_keep_environment(
-        BUILD_COMMANDS, {"make build": "make --old-file .tools/sam/stamp build"}
-    )
-    assert "--guided" not in built, "it writes the size into samconfig.toml"
-    assert desk.run_commands(["git status --short --untracked-files=no"]) == ""
-    desk.run_commands(["etcd-resize role"])  # Only this command needs an administrator.
-    desk.use_policy("deploy").deploy([CREATE_COMMAND], {"ClusterSize=3": "ClusterSize=1"})
+    desk.use_policy("deploy").deploy(BUILD_AND_DEPLOY_COMMANDS)
+    assert (desk.folder / ".tools/uv/bin/uv").exists()
+    assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
-    assert "Stack etcd is up to date" in desk.run_commands(
-        [CREATE_COMMAND, *REDEPLOY_COMMANDS], {"ClusterSize=3": "ClusterSize=1"}
-    )
-    assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
-        "whoever types it again moves no member"
-    )
-
-    (origin.folder / "functions/etcd_resize/new.py").touch()
-    origin.commit()
-    desk.run_commands(["git pull --quiet"])
-    assert not list(desk.folder.glob(".aws-sam/*/template.yaml")), "no other sam finds the old build"
-    assert_nothing_is_deployed(world, desk)
-
-    desk.run_commands(["sam build"])
-    (desk.folder / "member.yaml").touch()
-    assert_nothing_is_deployed(world, desk)
-
-    desk.run_commands(["sam build"])
-    desk.run_commands(STACK_OPTIONS_COMMANDS)
+    assert UP_TO_DATE_MESSAGE in desk.run_commands(["sam deploy --config-env prod --tags team=databases"])
     planned = desk.run_commands(PREVIEW_COMMANDS, {"resize 5": "resize 2"})
     assert "joining: etcd-2\n" in planned
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
-        "a dry run changes nothing"
+        "neither another deployment nor a dry run changes anything"
     )
     desk.deploy(RESIZE_COMMANDS, {"ClusterSize=5": "ClusterSize=2"})
-    described = playground.client("cloudformation").describe_stacks(StackName=STACK_NAME)["Stacks"][0]
-    assert {tag["Key"] for tag in described["Tags"]} == {"team", "cost-center"}, "sam keeps the tags"
-    assert described["EnableTerminationProtection"]
-    desk.run_commands(["etcd-resize deploy --termination-protection off"])
+    assert read_tag_names(playground) == {"team"}
+
+    before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
+    with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
+        desk.run_commands([BUILD_EXAMPLE_COMMAND, "sam deploy"])
+    assert "Update of resource type is not permitted" in playground.get_failure_reason(STACK_NAME)
+    assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
+        "the build of an example does not replace the cluster"
+    )
     assert world.list_member_names() == ["etcd-1", "etcd-2"]
     assert desk.run_commands(HEALTH_COMMANDS).startswith("etcd is fine: 2 of 2 members are healthy.\n")
     desk.run_and_keep_environment(CONNECT_COMMANDS)
@@ -99,6 +96,43 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
 
 
 @pytest.mark.long
+def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
+    desk = DocShell(world, tmp_path / "clone", origin)
+    old_config = desk.folder / "old.toml"
+    old_config.write_text(
+        files.read_archive_files(RELEASE_0_8)["samconfig.toml"] + PROD_ENVIRONMENT, encoding="utf-8"
+    )
+    plain_sam, deploy_old = shlex.quote(str(find_sam())), "deploy --config-file old.toml"
+    (desk.folder / ".tools").symlink_to(TOOLS_DIR)
+    built = desk.run_and_keep_environment(
+        MAKE_BUILD_COMMANDS, {"make build": "make --old-file .tools/sam/stamp build"}
+    )
+    assert "--guided" not in built, "it writes the size into samconfig.toml"
+    desk.deploy([CREATE_COMMAND], {"ClusterSize=3": "ClusterSize=1"})
+    before = world.fingerprint_machines()
+    desk.run_commands(REDEPLOY_COMMANDS, {"ClusterSize=3": "ClusterSize=1"})
+    assert UP_TO_DATE_MESSAGE in desk.run_commands([f"{plain_sam} {deploy_old}"])
+
+    desk.run_commands(STACK_OPTIONS_COMMANDS)
+    (origin.folder / "functions/etcd_resize/new.py").touch()
+    origin.commit()
+    desk.run_commands(["git pull --quiet"])
+    assert_nothing_is_deployed(world, desk, "sam deploy")
+
+    desk.deploy(["sam build", f"sam {deploy_old}"])
+    assert read_tag_names(playground) == {"team", "cost-center"}, "this sam keeps the tags"
+    assert (playground.describe_stack(STACK_NAME) or {})["EnableTerminationProtection"]
+    assert UP_TO_DATE_MESSAGE in desk.run_commands(
+        ["sam build --config-file old.toml", f"sam {deploy_old} --config-env prod"]
+    )
+    assert world.fingerprint_machines() == before
+    desk.run_commands(["etcd-resize deploy --termination-protection off"])
+
+
+@pytest.mark.long
 def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -106,6 +140,7 @@ def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
     world.resize(1)
     before = world.fingerprint_machines()
     desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    (desk.folder / "run-sam-build-first").touch()  # This disables the template's own guard.
     sources = {"sam deploy": "sam deploy --template-file template.yaml", "ClusterSize=5": "ClusterSize=2"}
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
         desk.run_commands(RESIZE_COMMANDS, sources)
@@ -147,17 +182,40 @@ def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     )
 
 
-def assert_nothing_is_deployed(world: World, desk: DocShell) -> None:
-    """Assert that a deployment fails quickly with a message that says what to do, and uploads nothing."""
-    before, begun = list_uploaded_objects(world.playground), time.monotonic()
-    with pytest.raises(AssertionError, match=r"Error: Template file not found at .*/run-make-build-first/"):
-        desk.run_commands(RESIZE_COMMANDS)
-    assert time.monotonic() - begun < MISSING_BUILD_TIMEOUT_SECONDS
-    assert list_uploaded_objects(world.playground) == before
+def remove_uv_from_path(desk: DocShell) -> None:
+    """Remove each folder that contains uv from the shell's PATH."""
+    folders = desk.run_commands(['printf %s "$PATH"']).split(os.pathsep)
+    path = os.pathsep.join(folder for folder in folders if not shutil.which("uv", path=folder))
+    desk.run_and_keep_environment([f"export PATH={shlex.quote(path)} UV="])
+
+
+def write_readme_settings(desk: DocShell) -> None:
+    """Append the README's lines to samconfig.toml, with the values for this account, and a second environment."""
+    role_arn = desk.run_commands(["etcd-resize role 2>/dev/null"]).split()[-1]
+    parameters = desk.run_commands(["echo $(etcd-resize vpc 2>/dev/null)"]).strip()
+    assert {"VpcId", "SubnetIds", "ClientCidr", "PermissionsBoundary"} <= (
+        set(re.findall(r"(\w+)=", parameters)) & set(re.findall(r"(\w+)=…", SAMCONFIG_LINES))
+    )
+    lines = re.sub(r"arn:[^\"]+", role_arn, SAMCONFIG_LINES)
+    lines = re.sub(r"ClusterSize=3 .*…", f"ClusterSize=1 {parameters}", lines)
+    with (desk.folder / "samconfig.toml").open("a", encoding="utf-8") as config:
+        config.write(lines + PROD_ENVIRONMENT)
+
+
+def read_tag_names(playground: Playground) -> set[str]:
+    return {tag["Key"] for tag in (playground.describe_stack(STACK_NAME) or {})["Tags"]}
+
+
+def assert_nothing_is_deployed(world: World, desk: DocShell, command: str) -> None:
+    """Assert that a deployment fails with a message that says what to do, and leaves the stack as it is."""
+    before = world.playground.describe_stack(STACK_NAME)
+    with pytest.raises(AssertionError, match=r"does not exist \S+/run-sam-build-first"):
+        desk.run_commands([command])
+    assert world.playground.describe_stack(STACK_NAME) == before
 
 
 def assert_bundle_is_private(folder: Path) -> None:
     """Assert that only the owner can access the client's key, its certificates and their folder."""
-    files = sorted(folder.rglob("*.pem"))
-    assert [file.name for file in files] == ["ca.pem", "client-key.pem", "client.pem"]
-    assert {path.stat().st_mode & 0o077 for path in (files[0].parent, *files)} == {0}
+    bundle = sorted(folder.rglob("*.pem"))
+    assert [file.name for file in bundle] == ["ca.pem", "client-key.pem", "client.pem"]
+    assert {path.stat().st_mode & 0o077 for path in (bundle[0].parent, *bundle)} == {0}

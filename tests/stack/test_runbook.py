@@ -51,7 +51,7 @@ PAGE = {
         "Replace dead members automatically"
     ],
 }
-_, (*_, DEPLOY_COMMAND) = read_command_blocks("README.md")["Create a cluster in your AWS account"]
+((*_, DEPLOY_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")["Install sam with make"]
 (CREATE_STAGING_COMMAND,) = read_commands_inline("docs/guides/production.md", "etcd-resize deploy --stack")
 LOGS_COMMANDS = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
 (MAINTENANCE_LOG_COMMAND,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")

@@ -59,8 +59,9 @@ class DocShell:
         name = 'stack_name = "etcd"'
         assert name in config
         config = config.replace(name, f'stack_name = "{self._world.stack}"')
-        built = f'template_file = "{self._playground.built_template}"'
-        config = re.sub(r"^template_file = .*", built, config, flags=re.MULTILINE)
+        section = "\n[default.deploy.parameters]\n"
+        assert section in config
+        config = config.replace(section, f'{section}template_file = "{self._playground.built_template}"\n')
         (self._folder / "samconfig.toml").write_text(config, encoding="utf-8")
 
     @property

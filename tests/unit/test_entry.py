@@ -33,7 +33,7 @@ class Context:
 patch.object(response, "send_response", lambda url, body, _: print(json.dumps({**body, "url": url}))).start()
 getattr(entry, sys.argv[2])(json.loads(sys.argv[4]), Context)
 """
-EXPECTED_MESSAGE = "without its packages (No module named 'crhelper'): run make build, then sam deploy"
+EXPECTED_MESSAGE = "without its packages (No module named 'crhelper'): run sam build, then sam deploy"
 
 
 def invoke_without_packages(name: str, payload: dict[str, Any]) -> subprocess.CompletedProcess[str]:
@@ -94,7 +94,7 @@ def test_event_with_foreign_response_url_is_not_answered() -> None:
 def test_the_other_functions_fail_with_the_reason(name: str) -> None:
     process = invoke_without_packages(name, {})
     assert process.returncode == 1
-    assert "run make build" in process.stderr.splitlines()[-1]
+    assert "run sam build" in process.stderr.splitlines()[-1]
 
 
 def test_entry_points_resolve_to_handlers_if_packages_are_installed() -> None:
