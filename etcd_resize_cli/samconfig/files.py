@@ -137,6 +137,4 @@ class _TextLoader(yaml.SafeLoader):
 
 
 for _type_name in ("bool", "int", "float", "timestamp"):
-    _TextLoader.add_constructor(
-        f"tag:yaml.org,2002:{_type_name}", lambda loader, node: loader.construct_scalar(node)
-    )
+    _TextLoader.add_constructor(f"tag:yaml.org,2002:{_type_name}", lambda _, node: str(node.value))

@@ -19,13 +19,13 @@ PROFILES = ("staging", "prod", "012345670123", "no")
 
 def read_with_sam(folder: Path, command_lines: Sequence[Sequence[str]]) -> list[dict[str, Any]]:
     """Return the settings for each command line of ``sam deploy`` in this folder, or ``error`` if sam rejects it."""
-    from playground.host.tools import find_sam  # noqa: PLC0415 - sam's Python cannot import it
+    from playground.host.tools import TOOLS_DIR  # noqa: PLC0415 - sam's Python cannot import it
 
     profiles = folder / "aws-config"
     profiles.write_text("".join(f"[profile {name}]\n" for name in PROFILES), encoding="utf-8")
     (folder / "template.yaml").write_text("Resources: {}\n", encoding="utf-8")
     process = subprocess.run(
-        [find_sam().with_name("python"), "-P", __file__],
+        [TOOLS_DIR / "sam/bin/python", "-P", __file__],
         input=json.dumps(command_lines),
         cwd=folder,
         env={
