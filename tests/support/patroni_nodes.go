@@ -17,16 +17,23 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-const nodesPerCluster = 3
+const (
+	nodesPerCluster    = 3
+	dnsCacheTime       = 600 * time.Second // DnsCachingResolver's cache_time
+	memberListCacheTTL = 300 * time.Second // the cache_ttl of the client, which applies without use_proxies
+)
 
 type settings struct {
 	Hosts                                 []string
+	Srv                                   string
+	UseProxies                            bool `json:"use_proxies"`
 	CACert, Cert, Key, Username, Password string
 }
 
@@ -58,6 +65,7 @@ type answer struct {
 	}
 	ID, Token string
 	Kvs       []keyValue
+	Members   []struct{ ClientURLs []string }
 	Succeeded bool
 	Responses []struct {
 		Txn struct{ Succeeded bool } `json:"response_txn"`
@@ -86,20 +94,28 @@ const (
 	deadlineExceeded, permissionDenied, failedPrecondition, unavailable, unauthenticated = 4, 7, 9, 14, 16
 )
 
+type cachedAddresses struct {
+	addresses  []net.IP
+	resolvedAt time.Time
+}
+
 // One node's connections to etcd.
 type client struct {
 	settings
-	http      *http.Client
-	mutex     sync.Mutex
-	first     int // the host that is asked first: the last one that has answered
-	term      int
-	token     string
-	addresses map[string][]net.IP // Patroni keeps them until no host answers
-	unwatch   func()
+	http        *http.Client
+	mutex       sync.Mutex
+	machines    []string // the hosts to which requests can go: Patroni's _machines_cache
+	preferred   string   // the host that is asked first: the last one that has answered
+	refreshedAt time.Time
+	mustReload  bool // whether the next request must first read the hosts from the settings again
+	term        int
+	token       string
+	dnsCache    map[string]cachedAddresses
+	unwatch     func()
 }
 
 func newClient(etcd settings) *client {
-	c := &client{settings: etcd, addresses: map[string][]net.IP{}, unwatch: func() {}}
+	c := &client{settings: etcd, dnsCache: map[string]cachedAddresses{}, mustReload: true, unwatch: func() {}}
 	c.http = &http.Client{Transport: &http.Transport{DialTLSContext: c.dial}}
 	return c
 }
@@ -134,50 +150,151 @@ func (c *client) tls(host string) (*tls.Config, error) {
 	return config, nil
 }
 
+// Returns the addresses of a name, as DnsCachingResolver does. If the lookup fails, expired addresses stay in use.
+func (c *client) resolve(ctx context.Context, name string) ([]net.IP, error) {
+	c.mutex.Lock()
+	cached := c.dnsCache[name]
+	c.mutex.Unlock()
+	if time.Since(cached.resolvedAt) <= dnsCacheTime {
+		return cached.addresses, nil
+	}
+	// A shared resolver would merge concurrent lookups, and so send many nodes to the same address.
+	addresses, err := new(net.Resolver).LookupIP(ctx, "ip4", name)
+	if err != nil {
+		if cached.addresses != nil {
+			return cached.addresses, nil
+		}
+		return nil, err
+	}
+	c.mutex.Lock()
+	c.dnsCache[name] = cachedAddresses{addresses, time.Now()}
+	c.mutex.Unlock()
+	return addresses, nil
+}
+
+// Connects to the first address of a host that accepts the connection.
 func (c *client) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	host, port, _ := net.SplitHostPort(address)
 	config, err := c.tls(host)
 	if err != nil {
 		return nil, err
 	}
-	c.mutex.Lock()
-	addresses := c.addresses[host]
-	c.mutex.Unlock()
-	if addresses == nil {
-		// A shared resolver would merge concurrent lookups, and so send many nodes to the same address.
-		if addresses, err = new(net.Resolver).LookupIP(ctx, "ip4", host); err != nil {
-			return nil, err
-		}
-		c.mutex.Lock()
-		c.addresses[host] = addresses
-		c.mutex.Unlock()
-	}
-	dialer := net.Dialer{Timeout: max(time.Second, retryTimeout/time.Duration(2*len(c.Hosts)))}
+	addresses, err := c.resolve(ctx, host)
+	dialer := net.Dialer{Timeout: max(time.Second, retryTimeout/time.Duration(2*max(1, len(c.listMachines()))))}
 	for _, ip := range addresses {
 		var plain net.Conn
 		if plain, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip.String(), port)); err == nil {
 			secure := tls.Client(plain, config)
-			if err = secure.HandshakeContext(ctx); err == nil {
-				return secure, nil
+			if err = secure.HandshakeContext(ctx); err != nil {
+				plain.Close()
+				return nil, err
 			}
-			plain.Close()
+			return secure, nil
 		}
 	}
 	return nil, err
 }
 
 // Ask this host first from now on. The watch moves there, too.
-func (c *client) prefer(host int) {
+func (c *client) prefer(host string) {
 	c.mutex.Lock()
-	c.first = host
+	c.preferred = host
 	unwatch := c.unwatch
 	c.mutex.Unlock()
 	unwatch()
 }
 
-func (c *client) open(ctx context.Context, host int, path string, fields any) (*http.Response, error) {
+// Returns the hosts in the order in which Patroni tries them: the preferred host, and then the list from its start.
+func (c *client) listMachines() []string {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	position := slices.Index(c.machines, c.preferred)
+	if position < 0 {
+		return c.machines
+	}
+	return slices.Concat([]string{c.preferred}, c.machines[:position], c.machines[position+1:])
+}
+
+func shuffle(hosts []string) []string {
+	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
+	return hosts
+}
+
+// Returns the hosts of the SRV records, or else those of the settings.
+func (c *client) listConfiguredHosts() (hosts []string) {
+	if c.Srv == "" {
+		return c.Hosts
+	}
+	_, records, _ := new(net.Resolver).LookupSRV(context.Background(), "etcd-client-ssl", "tcp", c.Srv)
+	for _, record := range records {
+		hosts = append(hosts, net.JoinHostPort(strings.TrimSuffix(record.Target, "."), fmt.Sprint(record.Port)))
+	}
+	return hosts
+}
+
+// Returns the hosts of all members, including learners, from the first of these hosts that answers.
+func (c *client) discoverMembers(hosts []string) (members []string) {
+	timeout := max(time.Second, retryTimeout/time.Duration(max(1, len(hosts))))
+	for _, host := range hosts {
+		read, err := c.post(host, "/cluster/member/list", struct{}{}, timeout)
+		if needsLogin(err) {
+			if read, err = c.post(host, "/auth/authenticate", c.loginFields(), timeout); err == nil {
+				c.setToken(read.Token)
+				read, err = c.post(host, "/cluster/member/list", struct{}{}, timeout)
+			}
+		}
+		if err != nil {
+			c.http.CloseIdleConnections()
+			continue
+		}
+		for _, member := range read.Members {
+			for _, url := range member.ClientURLs {
+				members = append(members, strings.TrimPrefix(url, "https://"))
+			}
+		}
+		break
+	}
+	return shuffle(members)
+}
+
+// Updates the hosts as _refresh_machines_cache does, and returns whether any were found.
+func (c *client) refreshMachines(extraHosts []string) bool {
+	var machines []string
+	if c.UseProxies {
+		machines = c.listConfiguredHosts()
+	} else {
+		known := slices.Concat(extraHosts, c.listMachines())
+		slices.Sort(known)
+		machines = c.discoverMembers(shuffle(slices.Compact(known)))
+	}
+	if len(machines) == 0 {
+		return false
+	}
+	c.mutex.Lock()
+	c.machines, c.refreshedAt = machines, time.Now()
+	keepsPreferred := slices.Contains(machines, c.preferred)
+	c.mutex.Unlock()
+	if !keepsPreferred {
+		c.prefer(machines[0])
+	}
+	return true
+}
+
+// Starts again from the settings and forgets all DNS lookups, as _load_machines_cache does after all hosts have failed.
+func (c *client) reloadMachines() bool {
+	c.mutex.Lock()
+	clear(c.dnsCache)
+	c.mutex.Unlock()
+	found := c.refreshMachines(c.listConfiguredHosts())
+	c.mutex.Lock()
+	c.mustReload = !found
+	c.mutex.Unlock()
+	return found
+}
+
+func (c *client) open(ctx context.Context, host, path string, fields any) (*http.Response, error) {
 	body, _ := json.Marshal(fields)
-	request, err := http.NewRequestWithContext(ctx, "POST", "https://"+c.Hosts[host]+"/v3"+path, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, "POST", "https://"+host+"/v3"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -214,7 +331,7 @@ func (c *client) read(decoder *json.Decoder) (*answer, error) {
 	return read, nil
 }
 
-func (c *client) post(host int, path string, fields any, timeout time.Duration) (*answer, error) {
+func (c *client) post(host, path string, fields any, timeout time.Duration) (*answer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	response, err := c.open(ctx, host, path, fields)
@@ -227,39 +344,65 @@ func (c *client) post(host int, path string, fields any, timeout time.Duration) 
 
 // One request. If a host does not answer, it goes to the next one. Without a retry, only the next request does.
 func (c *client) request(path string, fields any, deadline time.Time, retry bool) (*answer, error) {
+	c.mutex.Lock()
+	mustReload, isStale := c.mustReload, !c.UseProxies && time.Since(c.refreshedAt) > memberListCacheTTL
+	c.mutex.Unlock()
+	if mustReload {
+		if !c.reloadMachines() {
+			return nil, errors.New("no member answers")
+		}
+	} else if isStale {
+		c.refreshMachines(nil)
+	}
 	for delay := 100 * time.Millisecond; ; delay = min(2*delay, time.Second) {
-		c.mutex.Lock()
-		first := c.first
-		c.mutex.Unlock()
-		tries := min(len(c.Hosts), int(time.Until(deadline)/time.Second))
+		machines := c.listMachines()
+		tries := max(0, min(len(machines), int(time.Until(deadline)/time.Second)))
 		timeout := time.Until(deadline) / time.Duration(max(1, tries))
 		err := context.DeadlineExceeded
-		for try := range tries {
-			host := (first + try) % len(c.Hosts)
+		for try, host := range machines[:tries] {
 			var read *answer
 			read, err = c.post(host, path, fields, timeout)
 			if err == nil || errors.As(err, &refusal{}) {
 				if try > 0 {
 					c.prefer(host)
+					c.refreshMachines(nil)
 				}
 				return read, err
 			}
 			c.http.CloseIdleConnections()
 			if !retry {
-				c.prefer((host + 1) % len(c.Hosts))
+				c.prefer(machines[min(1, len(machines)-1)])
 				return nil, err
 			}
 		}
-		c.mutex.Lock()
-		clear(c.addresses)
-		c.mutex.Unlock()
+		c.reloadMachines()
 		pause := delay + time.Duration(rand.Intn(80))*10*time.Millisecond
 		if time.Until(deadline)-pause < time.Second {
-			c.prefer(first)
+			c.mutex.Lock()
+			c.mustReload = true
+			c.mutex.Unlock()
+			c.prefer(c.listMachines()[0])
 			return nil, fmt.Errorf("no member answers: %w", err)
 		}
 		time.Sleep(pause)
 	}
+}
+
+// Returns whether etcd has refused a request because its token is missing or invalid.
+func needsLogin(err error) bool {
+	var refused refusal
+	return errors.As(err, &refused) && (refused.code == unauthenticated || refused.code == permissionDenied ||
+		strings.Contains(refused.message, "user name is empty") || strings.Contains(refused.message, "auth store"))
+}
+
+func (c *client) loginFields() map[string]string {
+	return map[string]string{"name": c.Username, "password": c.Password}
+}
+
+func (c *client) setToken(token string) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.token = token
 }
 
 // A request, after a login if etcd asks for one.
@@ -272,16 +415,12 @@ func (c *client) call(path string, fields any, retry bool) (*answer, error) {
 			return read, err
 		}
 		switch {
-		case refused.code == unauthenticated || refused.code == permissionDenied ||
-			strings.Contains(refused.message, "user name is empty") || strings.Contains(refused.message, "auth store"):
-			login := map[string]string{"name": c.Username, "password": c.Password}
-			authenticated, err := c.request("/auth/authenticate", login, deadline, retry)
+		case needsLogin(err):
+			authenticated, err := c.request("/auth/authenticate", c.loginFields(), deadline, retry)
 			if err != nil {
 				return nil, err
 			}
-			c.mutex.Lock()
-			c.token = authenticated.Token
-			c.mutex.Unlock()
+			c.setToken(authenticated.Token)
 		case retry && (refused.code == deadlineExceeded || refused.code == failedPrecondition):
 			time.Sleep(delay + time.Duration(rand.Intn(80))*10*time.Millisecond)
 			delay = min(2*delay, time.Second)
@@ -354,10 +493,10 @@ func (n *node) watch(prefix, end, revision string) {
 	defer cancel()
 	n.mutex.Lock()
 	n.unwatch = cancel
-	first := n.first
+	host := n.preferred
 	n.mutex.Unlock()
 	create := map[string]any{"key": prefix, "range_end": end, "start_revision": revision}
-	response, err := n.open(ctx, first, "/watch", map[string]any{"create_request": create})
+	response, err := n.open(ctx, host, "/watch", map[string]any{"create_request": create})
 	if err != nil {
 		return
 	}

@@ -1,8 +1,8 @@
 """Run the nodes of many Patroni clusters in one process, with Patroni's own code and a stub for PostgreSQL.
 
-This program needs the Python in .tools/clients. Its argument is a JSON file that ``bench.patroni.Load`` writes. It
-prints a line of JSON for each renewal of a leader lock, for each demotion, and for each lock that a running primary
-lost and then regained.
+This program needs the Python in .tools/clients. Its argument is a JSON file that ``bench.patroni.PatroniLoad`` writes.
+It prints a line of JSON for each renewal of a leader lock, for each demotion, and for each lock that a running
+primary lost and then regained.
 """
 
 import json
@@ -22,6 +22,7 @@ import urllib3.connection
 from patroni import global_config, thread_pool  # type: ignore[import-not-found]
 from patroni.__main__ import Patroni  # type: ignore[import-not-found]
 from patroni.dcs import get_dcs  # type: ignore[import-not-found]
+from patroni.dcs.etcd import DnsCachingResolver  # type: ignore[import-not-found]
 from patroni.ha import Ha  # type: ignore[import-not-found]
 from patroni.watchdog import Watchdog  # type: ignore[import-not-found]
 from urllib3.util.ssl_ import create_urllib3_context
@@ -61,6 +62,18 @@ def wrap_socket(sock: Any, *, ca_certs: str, certfile: str, keyfile: str, **opti
     return load_ssl_context(changed, *files).wrap_socket(sock, server_hostname=options["server_hostname"])
 
 
+def resolve_with_own_cache(newest_resolver: Any, host: str, port: int) -> Any:
+    """Look up a name in the DNS cache of the node to which the current thread belongs.
+
+    Each node patches urllib3 to use its own cache, so all nodes of a process would share the cache of the newest one.
+    A node's main loop and its watcher both keep their etcd client in ``_client``. The main thread works only for the
+    newest node.
+    """
+    client = getattr(threading.current_thread(), "_client", None)
+    return resolve_with_cache(client._dns_resolver if client else newest_resolver, host, port)
+
+
+resolve_with_cache, DnsCachingResolver.resolve = DnsCachingResolver.resolve, resolve_with_own_cache
 urllib3.connection.ssl_wrap_socket = wrap_socket
 urllib3.connection.create_urllib3_context = cache(create_urllib3_context)
 
@@ -219,6 +232,14 @@ class Node(Patroni):
             self.late = max(0.0, time.time() - due)
 
 
+class NodeThread(threading.Thread):
+    """The thread of a node's main loop."""
+
+    def __init__(self, node: Node, offset: float) -> None:
+        super().__init__(target=node.run_loop_forever, args=[offset], name=node.postgresql.name)
+        self._client = node.dcs._client
+
+
 def main() -> None:
     load = json.loads(Path(sys.argv[1]).read_text(encoding="utf-8"))
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(threadName)s %(message)s")
@@ -232,9 +253,7 @@ def main() -> None:
             # The primary must take the lock before another node can request it.
             node.ha.run_cycle()
             begin = offset + number * load["dynamic"]["loop_wait"] / NODES_PER_CLUSTER
-            threads.append(
-                threading.Thread(target=node.run_loop_forever, args=[begin], name=node.postgresql.name)
-            )
+            threads.append(NodeThread(node, begin))
             threads[-1].start()
     for thread in threads:  # Python shuts down Patroni's thread pool when the main thread exits.
         thread.join()
