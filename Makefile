@@ -69,6 +69,14 @@ kubernetes: .tools/kubernetes/stamp ## download kube-apiserver and kubeadm for t
 .tools/terraform/stamp .tools/kubernetes/stamp: scripts/tools/conda.sh
 	@sh $< $(notdir $(@D))
 
+.PHONY: client-libraries
+client-libraries: .tools/clients/stamp .tools/jetcd/stamp .tools/node-etcd3/stamp ## download etcd's client libraries for Python, Java and Node; needs Maven and npm
+
+.tools/jetcd/stamp: requirements/jetcd/pom.xml requirements/jetcd/jars.sha256
+.tools/node-etcd3/stamp: requirements/node-etcd3/package.json requirements/node-etcd3/package-lock.json
+.tools/jetcd/stamp .tools/node-etcd3/stamp: scripts/tools/client_library.sh
+	@sh scripts/tools/client_library.sh $(notdir $(@D))
+
 $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 	@sh scripts/tools/bootstrap.sh
 
@@ -210,7 +218,7 @@ test-ci: tools ## run one test of each kind that needs root or validators, or is
 
 .PHONY: test-long
 test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes client-libraries
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 
@@ -316,6 +324,11 @@ bench-snapshot-check: tools ## measure which snapshots the daily check can verif
 .PHONY: bench-prefix-restore
 bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
 	@$(PY) -m bench.prefix_restore $(OPTIONS)
+
+.PHONY: bench-clients
+bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 40 minutes, on a quiet machine (root)
+	@-$(MAKE) --keep-going client-libraries
+	@$(PY) -m bench.client_libraries $(OPTIONS)
 
 .PHONY: bench-patroni
 bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 15 minutes, on a quiet machine (root)

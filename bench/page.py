@@ -126,7 +126,7 @@ def _render_lambda_usage_table(restores: Sequence[Mapping[str, Any]]) -> list[st
         )
         for row in restores
     ]
-    return _format_rows(header, rows)
+    return format_rows(header, rows)
 
 
 def _render_profile_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -139,10 +139,11 @@ def _render_profile_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
         "Each cell has the duration of the step. In parentheses are the CPU times of the Lambda functions and of the"
         " playground's server."
     )
-    return [*_format_rows(header, rows), "", legend]
+    return [*format_rows(header, rows), "", legend]
 
 
-def _format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+def format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a Markdown table."""
     return [f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)]
 
 
@@ -152,7 +153,7 @@ def _render_table(
     return [
         f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
         "",
-        *_format_rows(header, rows),
+        *format_rows(header, rows),
         "",
         goal,
     ]

@@ -28,15 +28,16 @@ from rich.console import Console
 
 from bench.__main__ import make_progress_printer
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware
+from bench.page import format_rows
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
-from playground.load.world import World
+from playground.load.world import PRODUCTION_PARAMETERS, World
 from scripts.tools.etcd import run_go_build
-from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
+from tests.support.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
 from tests.support.patroni import Primary, Settings
 
 Record: TypeAlias = Mapping[str, Any]
@@ -50,8 +51,6 @@ START_TIMEOUT_SECONDS = 300.0
 """How long the clusters may take after their start until each has renewed its lock."""
 SETTLE_TIMEOUT_SECONDS = 60.0
 """How long the clusters may take after a change of etcd until each has renewed its lock."""
-PRODUCTION_PARAMETERS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
-"""The default values of the stack parameters that tests normally override."""
 SINGLE_MEMBER_CHANGES = ("nothing", "1 → 3 members")
 """The changes that start with one etcd member.
 
@@ -63,6 +62,13 @@ DEFAULT_OPENSSL_ENVIRONMENT = {**os.environ, "OPENSSL_CONF": os.devnull}
 """An environment without the machine's OpenSSL configuration, whose curve may make each connection three times
 slower."""
 NODES_PROGRAM_STEM = tools.ROOT / "tests/support/patroni_nodes"
+CANDIDATES = {
+    "members": "only the members' names, as for hundreds of nodes",
+    "domain-first": "etcd.internal before the members' names, as for few nodes",
+    "no-proxies": "the hosts of domain-first, without use_proxies",
+    "srv": "the SRV records",
+}
+"""The ways in which Patroni can find etcd, by the value of the option ``--settings``."""
 OUTAGE_SECONDS = 60
 """How long etcd stays without a quorum. Primaries are demoted after 20 to 30 seconds."""
 
@@ -138,7 +144,25 @@ def render_table(phases: Iterable[PhaseResult]) -> list[str]:
         "demotions",
     )
     rows = [[str(value) for value in asdict(row).values()] for row in phases]
-    return [f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)]
+    return format_rows(header, rows)
+
+
+def build_etcd3_settings(candidate: str, first_member: int, bundle_folder: Path) -> dict[str, Any]:
+    """Return the ``etcd3`` section of Patroni's configuration for one of the ``CANDIDATES``, based on the manual.
+
+    The members' names are rotated to start at the index ``first_member``, as recommended for hundreds of nodes.
+    """
+    section = BY_SRV if candidate == "srv" else BY_NAME
+    settings: dict[str, Any] = yaml.safe_load(section)["etcd3"]
+    for file in ("cacert", "cert", "key"):
+        settings[file] = settings[file].replace(DOCUMENTED_BUNDLE_FOLDER, str(bundle_folder))
+    if candidate == "srv":
+        return settings
+    domain = [] if candidate == "members" else settings["hosts"][:1]
+    names = yaml.safe_load(HOSTS_FOR_MANY_NODES)["etcd3"]["hosts"]
+    if candidate == "no-proxies":
+        del settings["use_proxies"]
+    return {**settings, "hosts": [*domain, *names[first_member:], *names[:first_member]]}
 
 
 class PatroniLoad:
@@ -236,7 +260,7 @@ class Scenario:
     """An etcd stack, and the changes that the benchmark applies to it. Each change starts and ends healthy."""
 
     def __init__(self, playground: Playground, folder: Path) -> None:
-        self.playground, self._bundle = playground, folder / "etcd-client"
+        self.playground, self.bundle_folder = playground, folder / "etcd-client"
         self._world = World(playground, "etcd")  # Use the stack name from docs/guides/clients.md.
         self._version = playground.format_etcd_version_parameter(tools.SUPPORTED_ETCD_VERSIONS[0])
         self._world.resize(1, EtcdVersion=self._version, **PRODUCTION_PARAMETERS)
@@ -246,12 +270,7 @@ class Scenario:
         """Download the current CA certificate, client certificate and key into the files that Patroni reads."""
         self._world.client_bundle = client_bundle.create_bundle_loader(self.playground, self._world.stack)
         if bundle := self._world.client_bundle():
-            client_bundle.write_bundle_files(bundle, self._bundle)
-
-    @property
-    def etcd3_yaml(self) -> str:
-        """Return the ``etcd3`` section of Patroni's configuration from the manual, with the local bundle path."""
-        return BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, str(self._bundle))
+            client_bundle.write_bundle_files(bundle, self.bundle_folder)
 
     def invoke_maintenance(self, action: str, **event: str) -> None:
         """Invoke the stack's maintenance Lambda function with an action, such as "add-user" or "defragment"."""
@@ -271,17 +290,6 @@ class Scenario:
             self.invoke_maintenance("add-user", user=user, prefix=prefix, password=login["password"])
         self.invoke_maintenance("enable-auth")
         return {cluster: logins.get(cluster, logins["shared"]) for cluster in clusters}
-
-    def build_etcd3_settings(self, cluster: int, members: int, *, domain_first: bool) -> dict[str, Any]:
-        """Return the ``etcd3`` section of Patroni's configuration for the Patroni cluster with this number.
-
-        The members' names are rotated, as the manual recommends for hundreds of clients. With ``domain_first``, the
-        name of the whole cluster precedes them.
-        """
-        configuration: dict[str, Any] = yaml.safe_load(self.etcd3_yaml)["etcd3"]
-        domain = configuration["hosts"][:1] if domain_first else []
-        hosts, first = yaml.safe_load(HOSTS_FOR_MANY_NODES)["etcd3"]["hosts"], cluster % members
-        return {**configuration, "hosts": [*domain, *hosts[first:], *hosts[:first]]}
 
     def ensure_minimum_size(self, members: int) -> None:
         """Resize the etcd cluster if it has fewer than ``members`` members."""
@@ -374,9 +382,9 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         logins = scenario.enable_authentication([*clusters, *databases]) if options.users else {}
         nodes = list[Primary]()
         for number, name in enumerate(databases, 1):
-            login = "".join(f"  {key}: {value}\n" for key, value in logins.get(name, {}).items())
+            section = build_etcd3_settings(options.settings, 0, scenario.bundle_folder) | logins.get(name, {})
             address = f"{playground.network}.249.{number}"
-            settings = Settings(name, scenario.etcd3_yaml + login, in_vpc=playground.in_vpc_prefix)
+            settings = Settings(name, yaml.safe_dump({"etcd3": section}), in_vpc=playground.in_vpc_prefix)
             nodes.append(Primary(settings, folder / name, address))
             cleanup.callback(nodes[-1].tear_down)
             nodes[-1].start()
@@ -391,7 +399,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             scenario.ensure_minimum_size(members)
             etcd3 = {
                 name: {
-                    **scenario.build_etcd3_settings(number, members, domain_first=options.domain_first),
+                    **build_etcd3_settings(options.settings, number % members, scenario.bundle_folder),
                     **logins.get(name, {}),
                 }
                 for number, name in enumerate(clusters)
@@ -402,7 +410,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             cleanup.callback(load.stop)
             if not load.wait_for_lock_renewals(START_TIMEOUT_SECONDS):
                 raise PlaygroundError("some clusters have not started: see their logs")
-            echo(f"{options.clusters} clusters are running")
+            echo(f"{options.clusters} clusters are running, with {CANDIDATES[options.settings]}")
             for name in changes:
                 started_at = time.time()
                 scenario.build_etcd_operations(load.wait_for_lock_renewals)[name]()
@@ -448,9 +456,10 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--users", action="store_true", help="turn on etcd's authentication")
     parser.add_argument("--failsafe", action="store_true", help="turn on Patroni's failsafe_mode")
     parser.add_argument(
-        "--domain-first",
-        action="store_true",
-        help="put etcd.internal first in Patroni's hosts, as for few nodes",
+        "--settings",
+        choices=CANDIDATES,
+        default="members",
+        help="how Patroni finds etcd: " + "; ".join(f"{name}: {text}" for name, text in CANDIDATES.items()),
     )
     parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     build_dir = tools.ROOT / "build/bench"

@@ -120,6 +120,18 @@ def find_client_program(program: str, patroni_version: str = DEFAULT_PATRONI_VER
     return _require_tool(TOOLS_DIR / folder / "bin" / program, "make validators")
 
 
+def find_jetcd_class_path() -> str:
+    """Return the Java class path that contains jetcd and its dependencies."""
+    stamp = _require_tool(TOOLS_DIR / "jetcd/stamp", "make client-libraries", os.R_OK)
+    return str(stamp.with_name("jars") / "*")
+
+
+def find_node_modules() -> Path:
+    """Return the directory that contains the npm package etcd3 and its dependencies."""
+    stamp = _require_tool(TOOLS_DIR / "node-etcd3/stamp", "make client-libraries", os.R_OK)
+    return stamp.with_name("node_modules")
+
+
 def _require_tool(path: Path, install_command: str = "make tools", mode: int = os.X_OK) -> Path:
     """Return the path of a downloaded tool, or raise ToolMissing if the file is not accessible.
 

@@ -32,6 +32,8 @@ Record = dict[str, Any]
 SHORT_TIMEOUT_PARAMETERS = {"StabilizationSeconds": "0", "TimeoutSeconds": "20"}
 """Stack parameters that skip the stabilization period, and let a failing resize time out sooner than the default
 ten minutes."""
+PRODUCTION_PARAMETERS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
+"""The default values of the stack parameters that tests normally override."""
 CONTAINER_TIMEOUT_PARAMETERS = {"TimeoutSeconds": "120"}
 """A longer timeout for container machines, which boot a whole Debian system."""
 

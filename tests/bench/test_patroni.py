@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from bench.patroni import NO_QUORUM_CHANGE, PhaseResult, summarize_phase
+from bench.patroni import NO_QUORUM_CHANGE, PhaseResult, build_etcd3_settings, summarize_phase
 from playground.host import tools
+
+ROTATED_NAMES = [f"etcd-{number}.etcd.internal:2379" for number in (2, 3, 1)]
 
 
 def build_renewal_record(at: float, node: str = "db-0-0", seconds: float = 0.1) -> dict[str, object]:
@@ -31,6 +33,21 @@ def test_renewal_gap_is_attributed_to_the_phase_in_which_it_ends() -> None:
     assert summarize_phase("b", 37, 38, records) == PhaseResult(
         "b", 1, 0, 0, longest_gap=0, longest_loop_delay=0, regained=0, demotions=0
     )
+
+
+@pytest.mark.parametrize(
+    ("candidate", "expected"),
+    [
+        ("members", {"hosts": ROTATED_NAMES, "use_proxies": True}),
+        ("domain-first", {"hosts": ["etcd.internal:2379", *ROTATED_NAMES], "use_proxies": True}),
+        ("no-proxies", {"hosts": ["etcd.internal:2379", *ROTATED_NAMES]}),
+        ("srv", {"srv": "etcd.internal"}),
+    ],
+)
+def test_candidates_differ_in_how_patroni_finds_etcd(candidate: str, expected: dict[str, object]) -> None:
+    settings = build_etcd3_settings(candidate, 1, Path("/bundle"))
+    assert {name: settings[name] for name in ("hosts", "use_proxies", "srv") if name in settings} == expected
+    assert settings["key"] == "/bundle/client-key.pem"
 
 
 @pytest.mark.long

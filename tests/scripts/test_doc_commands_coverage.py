@@ -21,6 +21,7 @@ UNTESTED_COMMANDS = {
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
     "butane --strict": "no package here has Butane; Ignition's own program validates the documents",
     "make bench": "it measures for a quarter of an hour",
+    "make client-libraries": "make test-long runs it",
     "make lock": "its result depends on the package index",
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",

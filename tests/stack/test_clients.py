@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,16 +18,26 @@ from tests.support.clients import (
     DOCUMENTED_BUNDLE_FOLDER,
     ETCDCTL,
     GO,
+    JAVA,
+    NODE,
     PYTHON,
     PYTHON_WRITER_SOURCE,
     ClientProgram,
     build_go_client,
+    build_java_client,
+    build_node_client,
     require_client_program,
 )
 from tests.support.doc_shell import DocShell
 from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(autouse=True)
+def _with_a_name_server(playground: Playground) -> None:
+    if not playground.in_vpc_prefix:
+        pytest.skip("a name server needs port 53, and so root")
 
 
 class Client(Protocol):
@@ -45,6 +56,30 @@ class Client(Protocol):
         """Stop the program."""
 
 
+def change_cluster_and_check_clients(world: World, desk: DocShell, clients: Sequence[Client]) -> None:
+    """Grow a cluster of one member, replace its members, and shrink it. Assert that the clients keep working."""
+    playground, bundle = world.playground, str(desk.folder / "etcd-client")
+
+    def assert_clients_work(*, restart: bool = False) -> None:
+        for client in clients:
+            client.assert_still_writing()
+            if restart:
+                client.restart()
+                client.assert_still_writing()
+        members = desk.run_commands(ETCDCTL, {DOCUMENTED_BUNDLE_FOLDER: bundle})
+        assert members.count(", started, ") == len(world.machines)
+
+    world.resize(3)
+    world.resize(3, Members="green")
+    assert_clients_work(restart=True)
+    make_unresponsive = playground.cut_off if playground.kind == "container" else playground.pause
+    make_unresponsive(world.machines[0])  # As when an instance dies, the connections stay open.
+    world.resize(3, Replace1="green")
+    assert_clients_work()
+    world.resize(1)
+    assert_clients_work(restart=True)
+
+
 @pytest.mark.ci
 def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_shrinks(
     playground: Playground,
@@ -52,8 +87,6 @@ def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_
     addresses: list[str],
     tmp_path: Path,
 ) -> None:
-    if not playground.in_vpc_prefix:
-        pytest.skip("a name server needs port 53, and so root")
     bundle = str(tmp_path / "etcd-client")
 
     def fill_placeholders(text: str) -> str:
@@ -83,23 +116,33 @@ def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_
         for client in clients:
             cleanup.callback(client.tear_down)
             client.start()
+        change_cluster_and_check_clients(world, desk, clients)
 
-        def assert_clients_work(*, restart: bool = False) -> None:
-            for client in clients:
-                client.assert_still_writing()
-                if restart:
-                    client.restart()
-                    client.assert_still_writing()
-            assert desk.run_commands(ETCDCTL, {DOCUMENTED_BUNDLE_FOLDER: bundle}).count(", started, ") == len(
-                world.machines
-            )
 
-        world.resize(3)
-        world.resize(3, Members="green")
-        assert_clients_work(restart=True)
-        make_unresponsive = playground.cut_off if playground.kind == "container" else playground.pause
-        make_unresponsive(world.machines[0])  # As when an instance dies, the connections stay open.
-        world.resize(3, Replace1="green")
-        assert_clients_work()
-        world.resize(1)
-        assert_clients_work(restart=True)
+@pytest.mark.long
+def test_java_and_node_examples_follow_the_cluster_and_log_in(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    bundle = str(tmp_path / "etcd-client")
+    commands = {
+        "java": build_java_client(tmp_path, JAVA.replace(DOCUMENTED_BUNDLE_FOLDER, bundle)),
+        "node": build_node_client(tmp_path, NODE.replace(DOCUMENTED_BUNDLE_FOLDER, bundle)),
+    }
+    world = new_world(playground, "etcd")  # The page uses this stack name.
+    world.resize(1)
+    desk = DocShell(world, tmp_path)
+    desk.run_commands([playground.get_outputs("etcd")["ClientBundleCommand"]])
+    clients = [
+        ClientProgram(tmp_path / f"{name}.log", [*playground.in_vpc_prefix, *command])
+        for name, command in commands.items()
+    ]
+    with ExitStack() as cleanup:
+        for client in clients:
+            cleanup.callback(client.tear_down)
+            client.start()
+        change_cluster_and_check_clients(world, desk, clients)
+        user = {"action": "add-user", "user": "app", "prefix": "/app/", "password": secrets.token_hex(24)}
+        for event in (user, {"action": "enable-auth"}):
+            playground.invoke_function("etcd", "Watch/ClusterMaintenance", event)
+        for client in clients:
+            client.restart(ETCD_USER="app", ETCD_PASSWORD=user["password"])

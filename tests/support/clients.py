@@ -16,15 +16,16 @@ import pytest
 
 from playground.host import tools
 from playground.host.waiting import wait_until
-from scripts.tools.debian import UnavailableError
+from scripts.tools.debian import UnavailableError, run_command
 from scripts.tools.etcd import ensure_go_installed, run_go_build
 from tests.support.doc_pages import read_code_samples, read_command_blocks
 
 (ETCDCTL,) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
-BY_NAME, BY_SRV, RECOMMENDED = read_code_samples("docs/guides/clients.md", "yaml")
-(HOSTS_FOR_MANY_NODES,) = read_code_samples("docs/guides/patroni.md", "yaml")
+BY_NAME, HOSTS_FOR_MANY_NODES, BY_SRV, RECOMMENDED = read_code_samples("docs/guides/clients.md", "yaml")
 (GO,) = read_code_samples("docs/guides/clients.md", "go")
 (PYTHON,) = read_code_samples("docs/guides/clients.md", "python")
+(JAVA,) = read_code_samples("docs/guides/clients.md", "java")
+(NODE,) = read_code_samples("docs/guides/clients.md", "js")
 DOCUMENTED_BUNDLE_FOLDER = "/etc/etcd-client"
 """The folder in which the page expects the certificates."""
 
@@ -94,6 +95,32 @@ while True:
     print("written", flush=True)
     time.sleep(0.05)
 """
+JAVA_WRITER_SOURCE = """
+class Writer {
+  public static void main(String[] arguments) {
+    try {
+      Client client = Etcd.connect();
+      while (true) {
+        Etcd.put(client, "/app/java", "value");
+        System.out.println("written");
+        Thread.sleep(50);
+      }
+    } catch (Exception error) {
+      error.printStackTrace();
+      System.exit(1); // The client's threads would keep the JVM running.
+    }
+  }
+}
+"""
+NODE_WRITER_SOURCE = """
+(async () => {
+  for (;;) {
+    await put("/app/node", "value");
+    console.log("written");
+    await require("node:timers/promises").setTimeout(50);
+  }
+})();
+"""
 CORPORATE_CA_ENVIRONMENT = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnull}
 """Variables that are common on corporate computers. Python's requests prefers them to the CA that it is given."""
 PATRONI_WRITER_PATH = Path(__file__).with_name("patroni_writes.py")
@@ -118,6 +145,29 @@ def build_go_client(folder: Path, text: str, main: str = GO_WRITER_SOURCE) -> Pa
         pytest.skip(str(reason))
     run_go_build(folder, "-o", "client", ".")
     return folder / "client"
+
+
+def build_java_client(folder: Path, text: str) -> list[str]:
+    """Compile the page's Java code with a main program, and return its command. Skip the test without jetcd."""
+    try:
+        class_path = os.pathsep.join([tools.find_jetcd_class_path(), str(folder)])
+    except tools.ToolMissing as reason:
+        pytest.skip(str(reason))
+    source = folder / "Writer.java"
+    source.write_text(text + JAVA_WRITER_SOURCE, encoding="utf-8")
+    run_command(["javac", "-cp", class_path, "-d", folder, source])
+    return ["java", "-cp", class_path, "Writer"]
+
+
+def build_node_client(folder: Path, text: str) -> list[str]:
+    """Save the page's JavaScript with a main program, and return its command. Skip the test without etcd3."""
+    try:
+        modules = tools.find_node_modules()
+    except tools.ToolMissing as reason:
+        pytest.skip(str(reason))
+    source = folder / "writer.js"
+    source.write_text(text + NODE_WRITER_SOURCE, encoding="utf-8")
+    return ["env", f"NODE_PATH={modules}", "node", str(source)]
 
 
 class ClientProgram:

@@ -1,0 +1,31 @@
+"""Use the PyPI package etcd3 with its default settings. It takes only one endpoint."""
+
+from __future__ import annotations
+
+import sys
+from urllib.parse import urlsplit
+
+import etcd3
+
+from bench.client_programs.python_loop import LEASE_SECONDS, WRITE_TIMEOUT_SECONDS, run_forever
+
+
+def main(name: str, endpoint: str, folder: str) -> None:
+    """Take a lease, start a watch, and write forever."""
+    client = etcd3.client(
+        urlsplit(endpoint).hostname,
+        ca_cert=f"{folder}/ca.pem",
+        cert_cert=f"{folder}/client.pem",
+        cert_key=f"{folder}/client-key.pem",
+        timeout=WRITE_TIMEOUT_SECONDS,
+    )
+    lease = client.lease(LEASE_SECONDS)
+    client.put(f"/lease/{name}", "up", lease=lease)
+    events, _cancel = client.watch("/tick")
+    run_forever(
+        lambda: client.put(f"/write/{name}", "value"), lease.refresh, (event.value for event in events)
+    )
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,37 @@
+"""Test the benchmark that runs client libraries with their default settings."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.client_libraries import PAGE_FILE, TABLE_MARKER, main
+from bench.page import END_MARKER
+from playground.host import tools
+
+
+def test_guide_has_the_place_for_the_table() -> None:
+    assert END_MARKER in PAGE_FILE.read_text(encoding="utf-8").partition(TABLE_MARKER)[2]
+
+
+@pytest.mark.parametrize("option", ["--rounds=0", "--steps=8", "--libraries=cobol", "--directory="])
+def test_invalid_option_is_refused(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main([option])
+    assert f"argument {option.partition('=')[0]}" in capsys.readouterr().err
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(600)
+def test_replacement_ends_only_the_watch_that_its_library_does_not_resume(tmp_path: Path) -> None:
+    options = ["--rounds=1", "--steps=replace", "--pending-seconds=1", f"--directory={tmp_path}"]
+    command = [sys.executable, "-m", "bench.client_libraries", *options, "--libraries", "go", "python-etcd3"]
+    run = subprocess.run(command, cwd=tools.ROOT, capture_output=True, text=True, check=False)
+    rows = [line.split(" | ") for line in run.stdout.splitlines() if line.startswith(("| Go", "| Python"))]
+    lost_leases_and_ended_watches = [row[5:7] for row in rows]
+    assert lost_leases_and_ended_watches == [["0", "0"], ["0", "0"], ["0", "1"]], run.stdout + run.stderr
+    assert run.returncode == ("MISSED" in run.stdout)
