@@ -5,12 +5,10 @@ from __future__ import annotations
 import json
 import re
 import shlex
-import subprocess
 import sys
 import tomllib
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -25,13 +23,13 @@ from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
-from scripts import prepack
 from scripts.interface import files
 from tests.stack.test_security_groups import follow_advice, revoke_rules
 from tests.support.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.cluster_keys import read_test_keys
 from tests.support.doc_shell import DocShell
 from tests.support.installers import KUBEADM, run_installer_cluster
+from tests.support.releases import BuiltRelease, build_release
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -54,16 +52,6 @@ NON_DEFAULT_SETTINGS = {
 """Settings that differ from the defaults."""
 
 
-@dataclass(frozen=True)
-class BuiltRelease:
-    """One release, with its files, its template as ``sam build`` produced it, and the playground that runs it."""
-
-    number: str
-    folder: Path
-    template: Path
-    playground: Playground
-
-
 *OLDER_RELEASES, LATEST_RELEASE = files.list_release_archives()
 
 
@@ -80,17 +68,7 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     playground: Playground = request.getfixturevalue(
         "playground_containers" if number == FIRST_RELEASE else "playground"
     )
-    folder = tmp_path_factory.mktemp("release")
-    # Use tar, because Python 3.12 wants the argument `filter` for extractall, and Debian 12's Python 3.11.2 lacks it.
-    subprocess.run(["tar", "-xf", request.param, "-C", folder], check=True)
-    template, build = str(folder / "template.yaml"), folder / "build"
-    playground.run_command(
-        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
-    )
-    if number >= "0.6":
-        # The release's `make build` does this too, so that sam need not zip the layers for each deployment.
-        prepack.zip_code_and_convert_templates_to_json(build / "template.yaml")
-    return BuiltRelease(number, folder, build / "template.yaml", playground)
+    return build_release(request.param, playground, tmp_path_factory.mktemp("release"))
 
 
 def deploy_extra_member(

@@ -1,0 +1,36 @@
+"""Build the earlier releases in ``tests/releases``, so that the playground can run them."""
+
+from __future__ import annotations
+
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from playground.client.local import Playground
+from scripts import prepack
+from scripts.interface import files
+
+
+@dataclass(frozen=True)
+class BuiltRelease:
+    """One release, with its files, its template as ``sam build`` produced it, and the playground that runs it."""
+
+    number: str
+    folder: Path
+    template: Path
+    playground: Playground
+
+
+def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltRelease:
+    """Unpack a release into ``folder``, and build it with sam."""
+    number = files.get_archive_version(archive)
+    # Use tar, because Python 3.12 wants the argument `filter` for extractall, and Debian 12's Python 3.11.2 lacks it.
+    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
+    template, build = str(folder / "template.yaml"), folder / "build"
+    playground.run_command(
+        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
+    )
+    if number >= "0.6":
+        # The release's `make build` does this too, so that sam need not zip the layers for each deployment.
+        prepack.zip_code_and_convert_templates_to_json(build / "template.yaml")
+    return BuiltRelease(number, folder, build / "template.yaml", playground)
