@@ -16,8 +16,9 @@ from etcd_resize_cli.diagnosis import (
     summary,
 )
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands.options import (
     add_recovery_options,
     add_yes_option,
@@ -56,11 +57,17 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         give_up=arguments.give_up,
         abandon=arguments.abandon,
     )
-    if arguments.dry_run:
-        steps = [*workflow.describe_next_steps()] or [f"{name}: repair has nothing to do."]
-        print(*steps, "This was a dry run: nothing has changed.", sep="\n")
-        return 0
-    outcome = workflow.run()
+    try:
+        if arguments.dry_run:
+            steps = [*workflow.describe_next_steps()] or [f"{name}: repair has nothing to do."]
+            print(*steps, "This was a dry run: nothing has changed.", sep="\n")
+            return 0
+        outcome = workflow.run()
+    except CommandError as error:
+        if error.kind != "unbuilt":
+            raise
+        # Every stage needs the functions, so only the diagnosis can name the way out.
+        outcome = RepairOutcome(operations.observe_cluster(), has_acted=False)
     if outcome.situation is None:
         return 1
     if outcome.is_complete and not outcome.has_acted:

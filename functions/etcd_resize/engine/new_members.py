@@ -74,7 +74,7 @@ def _check_no_new_join_obstacle(
         remaining = _find_join_obstacles(record, after | reverted, cluster)
         is_removed = all(other.parameters != obstacle.parameters for other in remaining)
         problem = (replace(obstacle, correction=reverted) if is_removed else obstacle).to_problem()
-        raise Refused(problem.text, problem.remedy)
+        raise Refused(f"this change would prevent joins, because {obstacle.text}", problem.remedy)
 
 
 def find_join_problems(

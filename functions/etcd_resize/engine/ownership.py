@@ -47,7 +47,7 @@ def check_existing_endpoints_are_other_voters(
     if unlisted := [url for url in stack.settings.endpoints if url not in other_urls]:
         hand_over = f". To hand the cluster over, set it to {','.join(other_urls)}" if other_urls else ""
         raise Refused(
-            f"the stack owns its cluster, in which {unlisted[0]} of ExistingEndpoints is not a voter of another owner",
+            f"the stack owns its cluster, and {unlisted[0]} in ExistingEndpoints is not among its other voters",
             _CLEAR_REMEDY + hand_over,
         )
 

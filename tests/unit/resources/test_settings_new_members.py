@@ -60,7 +60,7 @@ def test_changed_value_that_prevents_joins_is_refused(
 ) -> None:
     refused = world.deploy(2, **values)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
-    assert refused.reason.startswith("a new member could not join, because ")
+    assert refused.reason.startswith("this change would prevent joins, because ")
     assert f": {remedy}" in refused.reason
     assert report_warnings(world) == []
 
