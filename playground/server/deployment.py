@@ -236,6 +236,7 @@ class Deployment:
                 "ResourceType": change.type,
                 "Properties": change.new_properties,
                 "ResourceStatus": f"{change.operation}_FAILED",
+                "Timestamp": parts.now_iso(),
             }
         change.pending = error.pending if isinstance(error, Failed) else None
         self._failed_ids[change.operation].append(logical_id)
