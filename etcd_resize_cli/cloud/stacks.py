@@ -157,7 +157,7 @@ def get_stack(account: Account, name: str) -> Stack:
     if stack is None or stack.status == REVIEW_STATUS:
         raise CommandError(
             f"there is no stack {name} in {account.region}: check --stack and --region. To create it, run etcd-resize"
-            " deploy"
+            " deploy, and add --config-env if its parameters are in a samconfig file"
         )
     return stack
 

@@ -96,7 +96,8 @@ def read_environments(file: Path) -> dict[str, Environment]:
     except OSError as error:
         raise CommandError(f"cannot read {file}: {error.strerror}") from error
     except (ValueError, RecursionError, yaml.YAMLError) as error:
-        raise CommandError(f"cannot read {file}: {' '.join(str(error).split())}") from error
+        cause = " ".join(str(error).replace('in "<unicode string>",', "at").split())
+        raise CommandError(f"cannot read {file}: {cause}") from error
 
 
 def _decode_text(content: bytes) -> str:

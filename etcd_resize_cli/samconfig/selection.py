@@ -67,13 +67,10 @@ def find_environments_of_stack(arguments: Namespace, stack: str, region: str) ->
     one with the user's profile.
     """
     chosen = read_chosen_environment(arguments)
-    if chosen and not chosen.get_text("stack_name"):
+    if chosen and (_names_stack(chosen, stack, region) or not chosen.get_text("stack_name")):
         return [chosen]
-    candidates = [
-        environment
-        for environment in ([chosen] if chosen else _read_default_file())
-        if _names_stack(environment, stack, region)
-    ]
+    environments = read_environments(chosen.file).values() if chosen else _read_default_file()
+    candidates = [entry for entry in environments if _names_stack(entry, stack, region)]
     profile = _get_profile(arguments)
     return [entry for entry in candidates if entry.get_text("profile") in {"", profile}] or candidates
 

@@ -32,7 +32,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     """Report an unfinished recovery, a leader that serves nothing, or a quorum that is lost or unknown."""
     assessment = situation.assessment
     if situation.report.recovering:
-        text = "an etcd-resize repair or restore has not finished, so the stack accepts no change"
+        text = "a repair or a restore has not finished, so the stack accepts no change"
         yield Finding("quorum", text, actions=(REPAIR,))
     if assessment.quorum == Quorum.PRESENT:
         return

@@ -57,10 +57,11 @@ def test_no_warning_for_a_change_that_sam_would_keep(requested: dict[str, str]) 
     assert describe(requested, profile="prod") == []
 
 
-def test_no_warning_for_another_stack_or_region() -> None:
+def test_only_the_environments_of_the_changed_stack_and_region_count() -> None:
     assert describe({"ClusterSize": "5"}, "etcd-2", config_env="prod") == []
     drift = Drift.from_update("etcd", BEFORE, {"ClusterSize": "5"})
-    assert not [*drift.describe_for_samconfig(Namespace(config_env="prod"), "us-east-1")]
+    (warning,) = drift.describe_for_samconfig(Namespace(config_env="prod"), "us-east-1")
+    assert "[staging.deploy.parameters]" in warning
 
 
 def test_unknown_profile_may_lead_to_the_account_of_any_environment() -> None:
