@@ -20,8 +20,8 @@ PLACEHOLDER_PATTERN = re.compile(r"…|<[A-Za-z]+>|0123456789abcdef0")
 """The placeholders that the reader of a page must replace."""
 VPC_COMMAND = " $(etcd-resize vpc"
 """The command with which the pages find the network for a new stack."""
-DEFAULT_STACK_COMMAND_PATTERN = re.compile(r"\betcd-resize (?=[a-z])(?!.*--stack )")
-"""The command without ``--stack``, by which the pages refer to the stack ``etcd``."""
+DEFAULT_STACK_COMMAND_PATTERN = re.compile(r"\betcd-resize (?=[a-z])(?!.*--(?:stack|config-env) )")
+"""The command without ``--stack`` or ``--config-env``, by which the pages refer to the stack ``etcd``."""
 COMMAND_TIMEOUT_SECONDS = 300
 
 
