@@ -59,14 +59,7 @@ class AwsCommand:
     words: tuple[str, ...]
 
 
-@dataclass(frozen=True)
-class NewStackCommand:
-    """Run a subcommand that names another stack, with the user's region and profile."""
-
-    words: tuple[str, ...]
-
-
-Action = Subcommand | Restart | Replace | ExternalCommand | AwsCommand | NewStackCommand
+Action = Subcommand | Restart | Replace | ExternalCommand | AwsCommand
 REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment",)), Subcommand(("snapshot",))
 COMPACT = Subcommand(("defragment", "--compact"))
 
@@ -79,11 +72,9 @@ def format_actions(actions: Iterable[Action], options: str = "") -> str:
 def _format_action(action: Action, options: str) -> str:
     if isinstance(action, ExternalCommand):
         return action.line
-    if isinstance(action, AwsCommand | NewStackCommand):
+    if isinstance(action, AwsCommand):
         pairs = (pair for pair in pairwise(shlex.split(options)) if pair[0] in {"--region", "--profile"})
-        return shlex.join(
-            ("aws" if isinstance(action, AwsCommand) else PROGRAM, *action.words, *chain(*pairs))
-        )
+        return shlex.join(("aws", *action.words, *chain(*pairs)))
     return " ".join(filter(None, (PROGRAM, options, *action.words)))
 
 

@@ -16,6 +16,7 @@ from etcd_resize_cli.deployment import (
     parameters,
     release_template,
 )
+from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
 from etcd_resize_cli.repair.operations import StackOperations
@@ -73,6 +74,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             )
         stack = require_updatable(get_cluster_stack(account, name))
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
+        # The functions of release 0.8 would advise the newest snapshot, which may be that of an empty old host.
+        if stack.parameters.get("ExistingEndpoints") and (
+            finding := find_disowned_cluster(operations.observe_cluster())
+        ):
+            raise CommandError(f"{finding.text}. Run etcd-resize status, which prints the way out")
         recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO, abandon=arguments.abandon)
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:

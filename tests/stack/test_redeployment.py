@@ -94,6 +94,8 @@ def test_outdated_file_is_refused_with_the_line_to_correct(
     shell.run_commands(["sam deploy"])
     assert_can_recover(shell, world)
 
+    rejected = world.deploy(2, EtcdOptions="feature-gates=Typo=true").reason
+    assert ("Typo" in rejected, "EtcdOptions" in rejected) == (True, True), rejected
     world.resize(1, EtcdOptions="")
     shell.deploy([sample for sample in read_code_samples(OPTIONS_PAGE, "text") if sample.startswith("sam ")])
     assert playground.get_stack_parameters(world.stack)["EtcdOptions"] == OPTIONS
@@ -167,7 +169,9 @@ def test_status_leads_from_a_lost_disowned_cluster_to_its_own_snapshot(
     playground.unprotect_instances(instance := world.get_machine(1).instance)
     playground.client("ec2").terminate_instances(InstanceIds=[instance])
     wait_until(lambda: not world.endpoints, "the member is lost")
-    assert shell.run_commands(["etcd-resize snapshot"]).strip().endswith("-old-1.db")
+    empty_snapshot = shell.run_commands(["etcd-resize snapshot"]).strip()
+    assert empty_snapshot.endswith("-old-1.db")
+    assert "prints the way out" in shell.run_commands([f"! etcd-resize restore {empty_snapshot} --yes"])
 
     shell.run_commands([read_advice(shell, is_healthy=False)])
     endpoints = successor.playground.get_outputs(successor.stack)["MemberList"]

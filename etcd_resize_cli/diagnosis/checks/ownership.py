@@ -8,6 +8,7 @@ therefore be trusted.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection, Iterable, Mapping
 
 from etcd_resize.errors import Problem
@@ -16,7 +17,7 @@ from etcd_resize.model.membership import compute_quorum_size, parse_host
 from etcd_resize.model.report import UNAVAILABLE, HealthReport, ReportedFindings
 from etcd_resize.planning.assessment import Condition, Quorum
 from etcd_resize_cli import release_files
-from etcd_resize_cli.diagnosis.actions import NewStackCommand, Restart, Subcommand, format_actions
+from etcd_resize_cli.diagnosis.actions import Restart, Subcommand, format_actions
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -111,7 +112,7 @@ def find_disowned_cluster(situation: Situation) -> Finding | None:
     return Finding("disowned", text, f"{fallback}. Run: {line}")
 
 
-def _build_new_stack_command(situation: Situation) -> NewStackCommand:
+def _build_new_stack_command(situation: Situation) -> Subcommand:
     """Build the command that restores the stack's own snapshot into a new stack with the same parameters."""
     assignments = [
         f"{name}={value}"
@@ -120,4 +121,6 @@ def _build_new_stack_command(situation: Situation) -> NewStackCommand:
         and ((name, value) == ("Domain", "off") or not _UNCOPIED_PARAMETER_PATTERN.fullmatch(name))
     ]
     snapshot = situation.own_snapshot or "SNAPSHOT"
-    return NewStackCommand(("restore", snapshot, *assignments, "--stack", f"{situation.name}-2"))
+    # This option takes precedence over the user's --stack, which comes before the subcommand.
+    words = ("restore", snapshot, *assignments, "--stack", f"{situation.name}-2")
+    return Subcommand(tuple(map(shlex.quote, words)))

@@ -79,7 +79,8 @@ def test_stopped_members_are_restarted_before_any_data_is_given_up() -> None:
 def test_new_stack_gets_the_own_snapshot_and_the_parameters_that_it_can_share() -> None:
     lost = (build_report(own=False, old=True), "running", "terminated", "terminated")
     assert advise(*lost) == (
-        f"etcd-resize restore {SNAPSHOT} 'EtcdOptions=max-wals=9 metrics=basic' --stack prod-2 --region eu-west-1"
+        f"etcd-resize --stack prod --region eu-west-1 restore {SNAPSHOT}"
+        " 'EtcdOptions=max-wals=9 metrics=basic' --stack prod-2"
     )
     assert advise(*lost, snapshot="") == ""
 
