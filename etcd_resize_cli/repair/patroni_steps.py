@@ -23,14 +23,15 @@ _CITUS_PREFIX_PARTS = 3
 _DEFINITIONS = """\
   A node accepts writes if psql -Atc "select pg_is_in_recovery()" prints f.
   Its timeline is the greater of "Latest checkpoint's TimeLineID" and "Min recovery ending loc's timeline".
-  To stop a node, stop Patroni, then run pg_ctl stop, and wait until PostgreSQL has stopped."""
+  To stop a node, stop its Patroni, then run pg_ctl stop, and wait until PostgreSQL has stopped. Its host stays on."""
 
 _FENCE_STEPS = """\
   1. Check that you can reach every node: run pg_controldata on each, and keep the output.
      Power off each node that you cannot reach, because it could wake up as a primary.
-  2. Stop each node that may be a former primary, and power it off if it does not stop:
+  2. Stop each node that may be a former primary. That is a node where:
        - PostgreSQL runs without Patroni, or
-       - its "Database cluster state" is "in production", but another node has a higher timeline.
+       - "Database cluster state" is "in production", although another node has a higher timeline.
+     If it does not stop, power it off.
   3. If you could not power off a node, stop all other nodes. If one of them accepts writes, stop it last."""
 
 _CHOOSE_STEPS = """\

@@ -126,7 +126,9 @@ class Operator:
     def _define_timeline(self, *fields: str) -> None:
         self._timeline_fields = fields
 
-    @_executes("To stop a node, stop Patroni, then run {}, and wait until PostgreSQL has stopped.")
+    @_executes(
+        "To stop a node, stop its Patroni, then run {}, and wait until PostgreSQL has stopped. Its host stays on."
+    )
     def _define_stop(self, command: str) -> None:
         self._stop_command = command
 
@@ -143,8 +145,8 @@ class Operator:
         self._unfenced = [node for node in self.nodes if not node.is_reachable and not node.power_off()]
 
     @_executes(
-        "Stop each node that may be a former primary, and power it off if it does not stop:"
-        ' - PostgreSQL runs without Patroni, or - its "{}" is "{}", but another node has a higher timeline.'
+        "Stop each node that may be a former primary. That is a node where: - PostgreSQL runs without Patroni, or"
+        ' - "{}" is "{}", although another node has a higher timeline. If it does not stop, power it off.'
     )
     def _stop_former_primaries(self, field: str, state: str) -> None:
         highest = max(map(self._get_timeline, self._outputs), default=0)
