@@ -82,6 +82,7 @@ def describe_steps_before_pause() -> Iterator[str]:
 
 def describe_steps_after_pause(prefixes: Sequence[str]) -> Iterator[str]:
     """Yield the lines with the steps that give each paused cluster its last primary back."""
+    yield "If you have skipped steps 1 to 3, do them now."
     yield "Do steps 4 to 8 for one cluster at a time. Give patronictl the configuration file of that cluster."
     yield from _insert_clusters(prefixes, _DEFINITIONS, _CHOOSE_STEPS, _RESUME_STEPS, _HALT_NOTICE)
 

@@ -116,17 +116,22 @@ class FaultyNode(Node):
 
     def delay_shutdown(self) -> None:
         """Keep PostgreSQL from writing its shutdown checkpoint."""
+        self.run_query("checkpoint")  # Patroni's checkpoint after a promotion may still be running.
         self._frozen_checkpointer = int(
             self.run_query("select pid from pg_stat_activity where backend_type = 'checkpointer'")
         )
         os.kill(self._frozen_checkpointer, signal.SIGSTOP)
 
+    def allow_shutdown(self) -> None:
+        if self._frozen_checkpointer:
+            os.kill(self._frozen_checkpointer, signal.SIGCONT)
+            self._frozen_checkpointer = 0
+
     def run_as_postgres(self, line: str) -> str:
         assert self.is_reachable
         output = super().run_as_postgres(line)
-        if self._frozen_checkpointer and "does not shut down" in output:
-            os.kill(self._frozen_checkpointer, signal.SIGCONT)
-            self._frozen_checkpointer = 0
+        if "does not shut down" in output:
+            self.allow_shutdown()
         return output
 
 
@@ -256,6 +261,8 @@ class Scenario:
                 self.operator.follow(printed)
             self.operator.stop_node(self._rival)
         self.operator.follow(printed)
+        for node in self._nodes:  # The steps have not stopped them if the primary was working.
+            node.allow_shutdown()
 
     def assert_primary_was_not_stopped(self) -> None:
         assert "shutdown request" not in self._primary.log, self.case

@@ -34,7 +34,8 @@ class Site:
         if user := self.etcd.user:
             section |= {"username": user.name, "password": user.password}
         settings = Settings(scope, yaml.safe_dump({"etcd3": section}), version, dynamic)
-        node = kind(settings, self.folder / scope / name, next(self.addresses))
+        folder = self.folder / scope.replace("$", "") / name  # initdb passes its folder to a shell.
+        node = kind(settings, folder, next(self.addresses))
         self.cleanup.callback(node.tear_down)
         return node
 
