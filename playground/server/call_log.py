@@ -169,6 +169,8 @@ def _list_required_permissions(request: Request) -> Iterator[Permission]:
             yield from _list_s3_permissions(request, call)
         case "ssm":
             yield from _list_ssm_permissions(request, call)
+        case "route53" if call.action == "route53:GetChange":  # ministack knows no ARN for a change.
+            yield replace(call, resource=f"arn:aws:route53:::change/{request.path.rpartition('/')[2]}")
         case "route53":
             body = request.body.decode()
             context = {
