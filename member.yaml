@@ -64,6 +64,13 @@ Parameters:
     Default: CloudFormation
     AllowedValues: [CloudFormation, function]
     Description: Who writes the names into the hosted zone. The function needs NetworkProvider.
+  PublishWhen:
+    Type: String
+    Default: running
+    AllowedValues: [running, voting]
+    Description: >-
+      When the function publishes the member's address: once the instance runs, or while the member votes. With voting,
+      pass the output Names to Custom::EtcdCluster.
   PublicAddresses:
     Type: String
     Default: subnet
@@ -77,6 +84,7 @@ Conditions:
   BlueNames: !And [!Condition Blue, !Condition HasNames, !Equals [!Ref NamesBy, CloudFormation]]
   GreenNames: !And [!Condition Green, !Condition HasNames, !Equals [!Ref NamesBy, CloudFormation]]
   PublishesNames: !And [!Condition HasNames, !Equals [!Ref NamesBy, function]]
+  ClusterPublishesNames: !And [!Condition PublishesNames, !Equals [!Ref PublishWhen, voting]]
   WithTls: !Equals [!Ref Tls, 'on']
   SetsPublicAddress: !Not [!Equals [!Ref NetworkProvider, '']]
   HasInstanceProfile: !Not [!Equals [!Ref MachineInstanceProfile, '']]
@@ -172,7 +180,7 @@ Resources:
         - {Key: Name, Value: !GetAtt Member.Name}
         - {Key: 'etcd-resize:provider', Value: !Ref Provider} # The IAM policies match this tag.
 
-  PublishedNames: # A custom resource, because it must retry while Route 53 is changing the records of another member.
+  PublishedNames: # Owns the member's records, even if Cluster publishes them. Removing this resource would delete them.
     Type: Custom::EtcdNames
     Condition: PublishesNames
     DependsOn: Instance # The names never resolve to an address without an instance, and the instance does not wait for them.
@@ -188,6 +196,7 @@ Resources:
         - !GetAtt GreenInterface.PrimaryPrivateIpAddress
       Marker: !Ref Colour
       Tls: !Ref Tls
+      PublishWhen: !Ref PublishWhen
 
   Names: # While a member is replaced, its names resolve to both the old and the new instance.
     Type: AWS::Route53::RecordSetGroup
@@ -262,3 +271,6 @@ Outputs:
           - Blue
           - !GetAtt NetworkInterface.PrimaryPrivateIpAddress
           - !GetAtt GreenInterface.PrimaryPrivateIpAddress
+  Names:
+    Description: The DNS records that the parent's Cluster publishes for this member, or none.
+    Value: !If [ClusterPublishesNames, !Ref PublishedNames, none]

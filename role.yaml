@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '25'}
+        - {Key: 'etcd-resize:revision', Value: '26'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -157,12 +157,6 @@ Resources:
             Condition:
               StringLike: {'aws:ResourceTag/etcd-resize:provider': !Sub 'arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:*-etcd-resize'}
           - Effect: Allow
-            Action:
-              [ec2:DescribeSubnets, ec2:DescribeVpcs, ssm:GetParameters]
-            Resource: '*'
-            Condition:
-              ForAnyValue:StringEquals: {'aws:CalledVia': cloudformation.amazonaws.com}
-          - Effect: Allow
             Action: ec2:ModifyInstanceAttribute
             Resource: !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:instance/*'
             Condition:
@@ -203,14 +197,12 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:logs:*:${AWS::AccountId}:log-group:/aws/lambda/*-health*'
               - !Sub 'arn:${AWS::Partition}:logs:*:${AWS::AccountId}:log-group:/aws/lambda/*-maintenance*'
           - Effect: Allow
-            Action: route53:ChangeResourceRecordSets
-            Resource: !Sub 'arn:${AWS::Partition}:route53:::hostedzone/*'
-            Condition:
-              ForAllValues:StringEquals: {'route53:ChangeResourceRecordSetsActions': DELETE}
-          - Effect: Allow
             Action:
               [route53:ChangeResourceRecordSets, route53:ListResourceRecordSets]
             Resource: !Sub 'arn:${AWS::Partition}:route53:::hostedzone/*'
+          - Effect: Allow
+            Action: route53:GetChange
+            Resource: !Sub 'arn:${AWS::Partition}:route53:::change/*'
           - Effect: Allow
             Action: s3:AbortMultipartUpload
             Resource:
@@ -254,6 +246,11 @@ Resources:
           - Effect: Allow
             Action: ssm:GetParameter
             Resource: !Sub 'arn:${AWS::Partition}:ssm:*::parameter/aws/service/*'
+          - Effect: Allow
+            Action: ssm:GetParameters
+            Resource: '*'
+            Condition:
+              ForAnyValue:StringEquals: {'aws:CalledVia': cloudformation.amazonaws.com}
 
   Cluster:
     Type: AWS::IAM::ManagedPolicy

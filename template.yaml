@@ -394,7 +394,8 @@ Parameters:
     MaxValue: 300
     Description: >-
       After a member has joined or left, all members must be healthy for this many seconds before the next member is
-      removed. The pause gives clients the time to reconnect.
+      removed. The pause gives clients the time to reconnect. With 0, a removal also does not wait for the clients' DNS
+      caches.
   TimeoutSeconds:
     Type: Number
     Default: 600
@@ -875,6 +876,21 @@ Resources:
               - Effect: Allow
                 Action: cloudformation:ListStacks
                 Resource: '*' # This action has no resource-level permissions.
+        - !If
+          - NamesTheCluster
+          - PolicyName: names
+            PolicyDocument:
+              Version: '2012-10-17'
+              Statement:
+                - Effect: Allow # To publish the addresses of the voters, and to withdraw those of leaving members.
+                  Action: [route53:ChangeResourceRecordSets, route53:ListResourceRecordSets]
+                  Resource: !Sub
+                    - arn:${AWS::Partition}:route53:::hostedzone/${Zone}
+                    - {Zone: !If [MakesHostedZone, !Ref HostedZone, !Ref HostedZoneId]}
+                - Effect: Allow # If an older permissions boundary denies this, the function waits a fixed time.
+                  Action: route53:GetChange
+                  Resource: !Sub arn:${AWS::Partition}:route53:::change/*
+          - !Ref AWS::NoValue
         - PolicyName: instances
           PolicyDocument:
             Version: '2012-10-17'
@@ -1303,7 +1319,7 @@ Resources:
       ToPort: 2380
       SourceSecurityGroupId: !Ref MemberSecurityGroup
 
-  HostedZone: # Each member's stack manages its own records. A VPC can have only one private zone of each name.
+  HostedZone: # Cluster publishes the members' records. A VPC can have only one private zone of each name.
     Type: AWS::Route53::HostedZone
     Condition: MakesHostedZone
     Properties:
@@ -1390,6 +1406,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names1
+        PublishWhen: voting
 
   Member2:
     Type: AWS::CloudFormation::Stack
@@ -1412,6 +1429,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names2
+        PublishWhen: voting
 
   Member3:
     Type: AWS::CloudFormation::Stack
@@ -1434,6 +1452,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names3
+        PublishWhen: voting
 
   Member4:
     Type: AWS::CloudFormation::Stack
@@ -1456,6 +1475,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names4
+        PublishWhen: voting
 
   Member5:
     Type: AWS::CloudFormation::Stack
@@ -1478,6 +1498,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names5
+        PublishWhen: voting
 
   Member6:
     Type: AWS::CloudFormation::Stack
@@ -1500,6 +1521,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names6
+        PublishWhen: voting
 
   Member7:
     Type: AWS::CloudFormation::Stack
@@ -1522,6 +1544,7 @@ Resources:
         NetworkProvider: !GetAtt NetworkProvider.Arn
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names7
+        PublishWhen: voting
 
   Cluster: # Reconciles etcd's membership with this list of members. In a resize, only the cleanup phase follows.
     Type: Custom::EtcdCluster
@@ -1538,6 +1561,14 @@ Resources:
         - !If [AtLeast5, !GetAtt Member5.Outputs.Listed, !Ref AWS::NoValue]
         - !If [AtLeast6, !GetAtt Member6.Outputs.Listed, !Ref AWS::NoValue]
         - !If [AtLeast7, !GetAtt Member7.Outputs.Listed, !Ref AWS::NoValue]
+      Names:
+        - !GetAtt Member1.Outputs.Names
+        - !If [AtLeast2, !GetAtt Member2.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast3, !GetAtt Member3.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast4, !GetAtt Member4.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast5, !GetAtt Member5.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast6, !GetAtt Member6.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast7, !GetAtt Member7.Outputs.Names, !Ref AWS::NoValue]
 
   # --- Monitoring and maintenance -------------------------------------------------------------------------------------
 
@@ -1671,7 +1702,7 @@ Outputs:
     Value: !GetAtt Cluster.Outdated
   Warnings:
     Description: What the last deployment has found that clients may notice, or none.
-    Value: !GetAtt Settings.Warnings
+    Value: !GetAtt Cluster.Warnings
   ReplaceOne:
     Description: To replace a member, type one of these after sam deploy --parameter-overrides.
     Value: !GetAtt Settings.ReplaceOne

@@ -174,9 +174,11 @@ _ON_CALL_GRANTS = (
     Grant("enable a schedule", "events:EnableRule", (f"arn:*:events:*:*:rule/{STACK_NAMES}",)),
     Grant("reset an alarm", "cloudwatch:SetAlarmState", (f"arn:*:cloudwatch:*:*:alarm:{STACK_NAMES}",)),
     Grant(
-        "write deleted DNS records again",
+        "correct the DNS records",
         "route53:ChangeResourceRecordSets",
-        condition={"ForAllValues:StringEquals": {"route53:ChangeResourceRecordSetsActions": "UPSERT"}},
+        condition={
+            "ForAllValues:StringEquals": {"route53:ChangeResourceRecordSetsRecordTypes": ["A", "SRV"]}
+        },
     ),
 )
 ALL_GRANTS = (*_READ_ONLY_GRANTS, *_DEPLOY_GRANTS, *_ON_CALL_GRANTS)

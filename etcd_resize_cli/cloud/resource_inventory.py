@@ -11,8 +11,6 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
-from itertools import takewhile
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -21,9 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize.model.membership import DesiredMember
-from etcd_resize.planning import vpc
-from etcd_resize_cli.cloud import image_parameter, security_groups
+from etcd_resize_cli.cloud import dns_records, image_parameter, security_groups
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.security_rules import Rule
@@ -139,6 +135,8 @@ class Inventory:
     without it."""
     missing_rules: tuple[Rule, ...] = ()
     """The rules that the stack's security groups lack."""
+    domain: dns_records.DomainRecords | None = None
+    """The DNS records, or None if there are none or they cannot be read. Only the voters show which are right."""
 
     def list_problems(self, status: str) -> list[Problem]:
         """Return a ``Problem`` for each kind of missing or damaged resource, in the order in which to fix them.
@@ -198,7 +196,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
     with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
         template_future, zone_future = (
             pool.submit(fetch_processed_template, account, stack.id),
-            pool.submit(_read_dns_record_keys, account, stack),
+            pool.submit(dns_records.read_records, account, stack),
         )
         resources = _list_stack_resources(account, stack.id)
         nested = {
@@ -243,9 +241,10 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         for resource, future in nested.items()
         if resource.is_member_stack and (member := future.result())
     ]
+    records = zone_future.result()
     faults = [
         *(check_future.result() for check_future in checks),
-        _detect_deleted_dns_records_or_zone(account, stack, members, zone_future.result()),
+        _detect_deleted_users_zone(stack, records),
     ]
     removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
     return Inventory(
@@ -256,7 +255,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             *(
                 resource
                 for resource in resources
-                if resource.type == HOSTED_ZONE_TYPE and resource.physical_id == zone_future.result()
+                if resource.type == HOSTED_ZONE_TYPE and resource.physical_id == records
             ),
             *alarms_future.result(),
             *(
@@ -275,6 +274,9 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         ),
         tuple(fault for fault in faults if isinstance(fault, Damage)),
         missing_rules=rules_future.result(),
+        domain=None
+        if isinstance(records, str)
+        else dns_records.build_domain_records(stack, members, records),
     )
 
 
@@ -397,70 +399,13 @@ def _is_s3_endpoint_missing(account: Account, stack: Stack) -> bool:
     return not tables_with_endpoint.issuperset(stack.parameters["RouteTableIds"].replace(",", " ").split())
 
 
-def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
-    """Return a set of keys that identify the Route 53 records which exist in the cluster's domain.
-
-    Each key holds a record's name, type and set identifier. If the hosted zone was deleted, return its ID instead.
-    If the records cannot be read, return an empty string.
-    """
-    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
-    if not (zone and domain):
-        return ""
-    pages = account.client("route53").get_paginator("list_resource_record_sets")
-    records = pages.paginate(HostedZoneId=zone, StartRecordName=domain).search("ResourceRecordSets")
-    try:
-        return {
-            *map(
-                _get_dns_record_key,
-                takewhile(lambda record: f".{record['Name']}".endswith(f".{domain}."), records),
-            )
-        }
-    except ClientError as error:
-        return zone if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)) else ""
-
-
-def _get_dns_record_key(record: Mapping[str, Any]) -> object:
-    """Return the name, type and set identifier that together identify a DNS record."""
-    return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier")
-
-
-def _detect_deleted_dns_records_or_zone(
-    account: Account, stack: Stack, members: Collection[Stack], present: set[object] | str
-) -> Damage | None:
-    """Return a ``Damage`` if members' DNS records, or the user's own hosted zone, have been deleted.
-
-    ``present`` is the result of ``_read_dns_record_keys``. The fix writes the missing records directly, because
-    CloudFormation would first delete the other records of the same member.
-    """
-    if isinstance(present, str):
-        text = f"somebody has deleted the hosted zone {present}, which is HostedZoneId"
-        remedy = "deploy with another one, or let the stack create its own"
-        problem = Problem("missing", text, remedy, "etcd-resize deploy HostedZoneId=")
-        return Damage(problem) if present and present == stack.parameters.get("HostedZoneId") else None
-    missing_records = [
-        record
-        for member in members
-        if (desired_member := DesiredMember.parse(member.outputs.get("Listed", "")))
-        for record in vpc.build_dns_records(
-            stack.outputs["Domain"],
-            desired_member.name,
-            desired_member.identity.address,
-            member.parameters["Colour"],
-            tls=member.parameters.get("Tls") != "off",
-        )
-        if _get_dns_record_key(record) not in present
-    ]
-    if not missing_records:
+def _detect_deleted_users_zone(stack: Stack, zone_result: object) -> Damage | None:
+    """Return a ``Damage`` if ``dns_records.read_records`` has found that the user's own hosted zone was deleted."""
+    if not zone_result or zone_result != stack.parameters.get("HostedZoneId"):
         return None
-    changes = {"Changes": [{"Action": "UPSERT", "ResourceRecordSet": record} for record in missing_records]}
-    write = account.client("route53").change_resource_record_sets
-    names = ", ".join(dict.fromkeys(record["Name"] for record in missing_records))
-    return Damage(
-        Problem(
-            "missing", f"somebody has deleted DNS records of {names}", "write them again", REPAIR_COMMAND
-        ),
-        partial(write, HostedZoneId=stack.outputs["HostedZoneId"], ChangeBatch=changes),
-    )
+    text = f"somebody has deleted the hosted zone {zone_result}, which is HostedZoneId"
+    remedy = "deploy with another one, or let the stack create its own"
+    return Damage(Problem("missing", text, remedy, "etcd-resize deploy HostedZoneId="))
 
 
 def _find_missing_alarms(account: Account, alarms: Collection[StackResource]) -> list[StackResource]:

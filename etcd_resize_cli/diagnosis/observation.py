@@ -18,13 +18,14 @@ from etcd_resize.model.report import (
 from etcd_resize.planning.assessment import (
     assess_cluster,
 )
+from etcd_resize.planning.dns import RecordChanges
 from etcd_resize.planning.slowness import assess_slowness
-from etcd_resize_cli.cloud import monitoring, resource_inventory
+from etcd_resize_cli.cloud import dns_records, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
+from etcd_resize_cli.cloud.stacks import INCOMPLETE_STATUSES, Stack, fetch_health_report
 from etcd_resize_cli.diagnosis import members, outdated_role, summary
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.checks import ownership
@@ -125,6 +126,9 @@ def observe_cluster(
     if resource_problems := inventory.list_problems(stack.status):
         # The function is deleted.
         report_error = None if report_error and report_error.kind == "stack" else report_error
+    dns_changes = RecordChanges()
+    if inventory.domain and stack.status not in INCOMPLETE_STATUSES:
+        dns_changes = inventory.domain.plan_changes(health)
     situation = Situation(
         health,
         instances,
@@ -133,7 +137,8 @@ def observe_cluster(
         alarms_future.result(),
         schedules_future.result(),
         errors.Problem("stack", health.text[0]) if health.text and not health.state else report_error,
-        resource_problems=resource_problems,
+        resource_problems=[*resource_problems, *dns_records.describe_problems(dns_changes)],
+        dns_changes=dns_changes,
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
         name=stack.name,

@@ -18,6 +18,7 @@ from etcd_resize.planning.assessment import (
     Assessment,
     assess_cluster,
 )
+from etcd_resize.planning.dns import RecordChanges
 from etcd_resize.planning.slowness import Slowness, assess_slowness
 from etcd_resize_cli.cloud.security_rules import Rule
 
@@ -45,6 +46,8 @@ class Situation:
     """The command that fixes the cause of the stack's last failure. Any other change would fail until it has run."""
     resource_problems: Sequence[Problem] = ()
     """The problems caused by stack resources that were deleted outside CloudFormation."""
+    dns_changes: RecordChanges = field(default_factory=RecordChanges)
+    """How the DNS records differ from the desired ones. ``resource_problems`` describes that."""
     missing_rules: Sequence[Rule] = ()
     """The rules that the stack's security groups are known to lack."""
     outdated_role: Problem | None = None

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.recovery_preview import LEASES_AUTO
@@ -28,9 +28,9 @@ from etcd_resize.planning.assessment import (
     join_names,
 )
 from etcd_resize.planning.restarts import plan_revival
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud import denials, dns_records
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
-from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS
+from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, get_cluster_stack
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters
 from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
@@ -173,7 +173,9 @@ class RepairWorkflow:
         for fix in filter(None, (damage.fix for damage in inventory.damages)):
             try:
                 fix()
-            except ClientError as error:  # A failed DNS repair must not delay the recovery of the quorum.
+            except (
+                ClientError
+            ) as error:  # A failed repair of the KMS key must not delay the recovery of the quorum.
                 denials.dismiss(error)
                 self._operations.console.print(str(error))
         if not all(resource.is_member_stack for resource in inventory.missing):
@@ -207,9 +209,25 @@ class RepairWorkflow:
         return names
 
     def _plan_cluster_repairs(self, situation: Situation) -> list[Repair]:
-        return list(
-            cluster_repair.plan_cluster_repairs(self._operations.account, self._operations.stack, situation)
-        )
+        operations = self._operations
+        repairs = [*cluster_repair.plan_cluster_repairs(operations.account, operations.stack, situation)]
+        if problems := "; ".join(
+            problem.text for problem in dns_records.describe_problems(situation.dns_changes)
+        ):
+            repairs.append(Repair(f"correct the DNS records, because {problems}", self._correct_dns_records))
+        return repairs
+
+    def _correct_dns_records(self) -> None:
+        """Compare the DNS records again, and correct them unless an update has begun since the confirmation."""
+        operations = self._operations
+        changes = operations.observe_cluster().dns_changes
+        stack = get_cluster_stack(operations.account, operations.stack.id)
+        try:
+            if not stack.is_changing:
+                dns_records.apply_changes(operations.account, stack, changes)
+        except (BotoCoreError, ClientError) as error:  # This must not delay the recovery of the quorum.
+            denials.dismiss(error)
+            operations.console.print(f"cannot correct the DNS records: {error}")
 
     def _confirm_and_perform(self, repairs: Sequence[Repair], warning: str = "") -> None:
         """Print the repairs and the warning, ask once for all of them, and perform them in order."""

@@ -186,6 +186,7 @@ class Demo:
             **self._playground.get_required_parameters(),
             "Tls": "on" if self._tls else "off",
             "CloudWatchMetrics": "all",
+            "StabilizationSeconds": "0",  # The demo's clients do not cache addresses, so it skips the wait for that.
         }
         for step in self._steps[:-1]:
             if self._leader_leaves and step.after < step.before:

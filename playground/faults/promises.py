@@ -128,6 +128,10 @@ PROMISES = (
         ("S3 ",),
     ),
     Promise(
+        "If Route 53 fails, no healthy member is removed. Rollbacks and the replacement of a dead member still work.",
+        ("Route 53 ",),
+    ),
+    Promise(
         "One update can grow the cluster from one member to seven. If one of the instances cannot install etcd,"
         " no member is added.",
         ("one to seven, ",),

@@ -13,6 +13,7 @@ from itertools import combinations
 from typing import TypeAlias
 
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
+from etcd_resize.planning.dns import PROPAGATION_SECONDS
 from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import MAX_MEMBERS, MIN_CONCURRENCY
@@ -32,6 +33,8 @@ MAX_INTERFACE_DELETION_SECONDS = 45 * 60
 """The longest time for which AWS keeps the network interfaces of deleted functions, according to its users."""
 MAX_CLOCK_SKEW_SECONDS = 2.0
 """The largest acceptable error of a member's clock."""
+RECORDS_PER_MEMBER = 4
+"""Each member has two A records and two SRV records."""
 MAX_CELL_LENGTH = 400
 """The maximum number of characters in a table cell. AWS repeats an error for each enclosing stack, so messages get
 long."""
@@ -171,7 +174,10 @@ class TrialObservations:
     keys_found: int | None = None
     """The number of written keys that the cluster had at the end."""
     keys_found_by_name: int | None = None
-    """The number of keys found at the end by a client that knew only the initial DNS names."""
+    """The number of keys found at the end by a client that knew only the initial DNS names. It is 0 if the new
+    stack's endpoints were IP addresses."""
+    dns_rewrite: tuple[int, float | None] | None = None
+    """The number of DNS records of the last member, and the seconds until writing them again was in sync."""
     leftover_resources: list[str] | None = None
     """The resources that still existed after the trial had deleted everything."""
 
@@ -532,6 +538,15 @@ def _check_no_write_failed_or_lost(facts: TrialObservations) -> CheckResult | No
     return (not facts.failed_writes and not lost, details)
 
 
+def _check_dns_change_propagates_in_time(facts: TrialObservations) -> CheckResult | None:
+    if facts.dns_rewrite is None:
+        return None
+    count, seconds = facts.dns_rewrite
+    duration = "the change stayed pending" if seconds is None else f"the change took {seconds:.0f} s"
+    held = count == RECORDS_PER_MEMBER and seconds is not None and seconds <= PROPAGATION_SECONDS
+    return held, f"one member has {count} records, and {duration}"
+
+
 def _check_dns_names_still_work(facts: TrialObservations) -> CheckResult | None:
     if facts.keys_found_by_name is None:
         return None
@@ -616,6 +631,9 @@ ASSUMPTIONS: Assumptions = {
         _check_stack_change_fails_after_credentials_expire
     ),
     "Route 53 accepts the names of several members within a minute": _check_dns_changes_succeeded,
+    "Route 53 lists a domain's records together, and syncs an unchanged record within a minute": (
+        _check_dns_change_propagates_in_time
+    ),
     "An output shows the real value from a response with `NoEcho`": _check_output_shows_noecho_value,
     "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
     "In a replacement, the old instance is deleted before its network interface": (
@@ -721,6 +739,7 @@ UNCHECKED_ASSUMPTIONS = (
     "How a function responds after two idle weeks: change the cluster's size after that time.",
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
+    "Whether the VPC's resolver drops a withdrawn address within its TTL after INSYNC: resolve it during a shrink.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import time
 import uuid
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -16,6 +17,7 @@ from typing import Any
 from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_code
+from etcd_resize.aws.queries import build_change_batch, list_domain_records
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.denials import HEAD_DENIED_CODE, SERVICE_CONTROL_POLICY_MESSAGE
 
@@ -44,6 +46,26 @@ def _call_and_describe_outcome(call: Callable[..., object], **arguments: object)
             raise
         return format_aws_error(error)
     return ACCEPTED
+
+
+def probe_dns_rewrite(route53: Any, zone: str, domain: str) -> tuple[int, float | None]:
+    """Write the members' DNS records again without changing them, as a withdrawal does for the members that stay.
+
+    Return the number of these records, and the seconds until the change was in sync, or None if it stayed pending.
+    """
+    records = [record for record in list_domain_records(route53, zone, domain) if "SetIdentifier" in record]
+    if not records:
+        return 0, None
+    change = route53.change_resource_record_sets(
+        HostedZoneId=zone, ChangeBatch=build_change_batch(records, ())
+    )
+    started_at = time.monotonic()
+    with suppress(WaiterError):
+        route53.get_waiter("resource_record_sets_changed").wait(
+            Id=change["ChangeInfo"]["Id"], WaiterConfig={"Delay": 2, "MaxAttempts": 150}
+        )
+        return len(records), time.monotonic() - started_at
+    return len(records), None
 
 
 def probe_lambda_memory_limit_error(lambda_: Any, function: str) -> str:

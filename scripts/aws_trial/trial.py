@@ -209,8 +209,13 @@ class Trial:
                 # The list repeats a subnet, as it can after `etcd-resize replace --zone`.
                 self._replace_members_with_sam(f"SubnetIds={','.join([*subnets, subnets[0]])}")
         self.facts.keys_found = self._count_keys()
-        if initial_names:
-            self.facts.keys_found_by_name = self._invoke_client(seconds=0, endpoints=initial_names)["count"]
+        self.facts.keys_found_by_name = (
+            self._invoke_client(seconds=0, endpoints=initial_names)["count"] if initial_names else 0
+        )
+        outputs = self.account.get_outputs(CLUSTER_STACK_NAME)
+        self.facts.dns_rewrite = probes.probe_dns_rewrite(
+            self.account.client("route53"), outputs["HostedZoneId"], outputs["Domain"]
+        )
 
     def _take_and_restore_snapshot(self) -> None:
         """Take, copy and check a snapshot. Then write more keys, and discard them by restoring the snapshot."""

@@ -88,9 +88,14 @@ class PolicyBuilder:
             self._resources.setdefault((action, json.dumps(conditions or {})), set()).update(resources)
 
     def build_statements(self) -> list[Statement]:
-        """Return the merged statements, sorted by action."""
+        """Return the merged statements, sorted by action.
+
+        A conditional permission is left out if the same one exists without a condition.
+        """
         grouped: dict[tuple[tuple[str, ...], str], list[str]] = {}
         for (action, conditions), resources in sorted(self._resources.items()):
+            if conditions != "{}" and resources <= self._resources.get((action, "{}"), set()):
+                continue
             grouped.setdefault((remove_redundant_patterns(resources), conditions), []).append(action)
         return [
             {"Action": actions, "Resource": list(resources), "Condition": json.loads(conditions)}

@@ -8,17 +8,22 @@ import socket
 import ssl
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from etcd_resize.aws.queries import build_change_batch, list_domain_records
+from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import CLIENT_PORT
+from etcd_resize.planning.dns import CLIENT_CACHE_SECONDS, DNS_TTL_SECONDS
 from playground.client.local import Playground
+from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.dns_lookup import resolve_records
+from tests.support.dns_lookup import assert_names_always_resolve, resolve_records
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 
@@ -139,6 +144,23 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     )
     desk.run_commands([f"{by_srv} put kept yes"])
 
+    route53, zone = playground.client("route53"), outputs["HostedZoneId"]
+    foreign = {"Name": f"own.{DOMAIN}", "Type": "A", "TTL": 10, "ResourceRecords": [{"Value": "127.0.0.9"}]}
+    edited = [
+        {**record, "ResourceRecords": foreign["ResourceRecords"]}
+        for record in list_domain_records(route53, zone, DOMAIN)
+        if record["Name"] == f"{DNS_NAMES[2]}."
+    ]
+    route53.change_resource_record_sets(
+        HostedZoneId=zone, ChangeBatch=build_change_batch([foreign, *edited], [])
+    )
+    status = desk.run_commands(["! etcd-resize status"])
+    assert f"They should be {DNS_NAMES[2]} → {world.get_machine(2).address}" in " ".join(status.split())
+    assert "Next: etcd-resize --stack named repair" in status
+    desk.run_commands(["etcd-resize repair --yes", "etcd-resize status"])
+    assert resolve_all_names(playground) == build_expected_records(world)
+    route53.change_resource_record_sets(HostedZoneId=zone, ChangeBatch=build_change_batch([], [foreign]))
+
     before, checker = build_expected_records(world), NameChecker(world, tmp_path / "client_bundle")
     begun = time.monotonic()
     with checker.check_continuously():
@@ -156,6 +178,7 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     with disable_dns_hostnames(playground):
         world.resize(1, StabilizationSeconds="1")
         assert playground.get_outputs("named")["ClientEndpoints"] == world.endpoints[0]
+        assert "has IP addresses" in playground.get_outputs("named")["Warnings"]
     with world.inject_fault("install-fails", "named-3 E: Unable to locate package"):
         assert not world.deploy(3).ok
     assert resolve_all_names(playground) == build_expected_records(world)
@@ -164,3 +187,59 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     zones = playground.client("route53").list_hosted_zones()["HostedZones"]
     assert outputs["HostedZoneId"] not in "".join(zone["Id"] for zone in zones)
     assert playground.get_outputs("named")["ClientEndpoints"] == world.endpoints[0]
+    assert "Set Domain" in playground.get_outputs("named")["Warnings"]
+
+
+class AddressHistory:
+    """When the cluster's name first and last led to each address, and when that address first and last voted."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.resolved: dict[str, list[float]] = defaultdict(list)
+        self.voted: dict[str, list[float]] = defaultdict(list)
+
+    def record_until_update_ends(self) -> None:
+        """Poll the name server and the cluster until the stack operation is over."""
+
+        def record() -> bool:
+            for address in resolve_records(self._world.playground, DOMAIN):
+                self.resolved[address].append(time.monotonic())
+            with suppress(EtcdResizeError):
+                for voter in self._world.read_cluster_view().voters:
+                    self.voted[min(voter.hosts)].append(time.monotonic())
+            return not self._world.status.endswith("_IN_PROGRESS")
+
+        wait_until(record, "the update has ended", 300, interval=0.5)
+        assert self._world.status == "UPDATE_COMPLETE", self._world.failure_reason
+
+
+@pytest.mark.long
+def test_names_follow_the_voters_while_route_53_is_slow(
+    playground: Playground, new_world: Callable[[Playground, str], World]
+) -> None:
+    world, pending_seconds = new_world(playground, "named"), 15
+    with world.inject_fault("slow-dns", str(pending_seconds)):
+        world.resize(1, StabilizationSeconds="1")
+        outputs = playground.get_outputs("named")
+        assert (outputs["ClientEndpoints"], outputs["Warnings"]) == (f"https://{DOMAIN}:2379", "none")
+        history = AddressHistory(world)
+        with assert_names_always_resolve(playground, *DNS_NAMES[:2]):
+            world.start_deploy(3)
+            history.record_until_update_ends()
+            assert len(resolve_records(playground, DOMAIN)) < 3, "a growth does not wait for Route 53"
+            wait_until(lambda: len(resolve_records(playground, DOMAIN)) == 3, "all three are published", 60)
+            with assert_names_always_resolve(playground, *DNS_NAMES[2:]):
+                world.start_deploy(3, Members="green")
+                history.record_until_update_ends()
+            assert resolve_all_names(playground) == build_expected_records(world)
+            world.start_deploy(1)
+            history.record_until_update_ends()
+        assert resolve_all_names(playground) == build_expected_records(world)
+        assert playground.get_outputs("named")["ClientEndpoints"] == f"https://{DOMAIN}:2379"
+    removed = history.voted.keys() - {world.get_machine(1).address}
+    assert len(removed) == 5
+    for address in removed:
+        assert history.voted[address][0] < history.resolved[address][0] + 1
+        # The resolver's own cache uses up the TTL, and the last poll may have been two seconds too early.
+        notice = history.voted[address][-1] - history.resolved[address][-1]
+        assert notice > CLIENT_CACHE_SECONDS - DNS_TTL_SECONDS - 2

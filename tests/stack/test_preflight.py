@@ -140,7 +140,8 @@ def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_end
         }
         deploy = playground.build_deploy_command("fresh", values, playground.built_template)
         playground.run_command(*deploy, "--tags", "team=data", timeout=600)
-    assert warnings == [playground.get_outputs("fresh")["Warnings"]]
+    assert len(warnings) == 1
+    assert playground.get_outputs("fresh")["Warnings"].endswith(warnings[0])
     assert "set VolumeSize=30" in warnings[0]
     attached = [{"Name": "attachment.instance-id", "Values": [world.get_machine(1).instance]}]
     assert [volume["Size"] for volume in ec2.describe_volumes(Filters=attached)["Volumes"]] == [30]

@@ -16,6 +16,7 @@ import pytest
 from etcd_resize.etcd.client import create_client
 from etcd_resize.model.records import State
 from etcd_resize.model.serialization import from_dict, to_json
+from etcd_resize.planning.dns import PROPAGATION_SECONDS
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import Observation, enter_stopping
 from playground.client.account import DeploymentResult
@@ -27,6 +28,7 @@ from scripts.interface import files
 from tests.stack.test_security_groups import follow_advice, revoke_rules
 from tests.support.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.cluster_keys import read_test_keys
+from tests.support.dns_lookup import assert_names_always_resolve, resolve_records
 from tests.support.doc_shell import DocShell
 from tests.support.installers import KUBEADM, run_installer_cluster
 from tests.support.releases import BuiltRelease, build_release
@@ -122,7 +124,9 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
     added = deploy_extra_member(release, world, extra_stack)
     assert added.ok, added.reason
 
-    with world.write_in_background_and_verify():
+    domain = playground.get_outputs(stack_name).get("Domain")
+    names = (domain, f"{stack_name}-1.{domain}") if domain else ()
+    with world.write_in_background_and_verify(), assert_names_always_resolve(playground, *names):
         if release.number == FIRST_RELEASE:
             refused = playground.deploy(stack_name, {"ClusterSize": "1"})
             assert refused.reason.startswith("the stack more has added more "), refused
@@ -257,6 +261,53 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     assert (playground.describe_stack(world.stack) or {})["RoleARN"] == role["RoleArn"]
     assert machines.items() < world.fingerprint_machines().items()
     assert "service role" not in shell.run_commands(["etcd-resize status"])
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(archive, marks=pytest.mark.long)
+        for archive in files.list_release_archives()
+        if "0.8.0" in archive.name
+    ],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_names_of_release_0_8_resolve_throughout_its_update_and_rollbacks_with_its_boundary(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """The function of release 0.8 handles the rollback, and would not publish a withdrawn address again."""
+    playground, world = release.playground, new_world(release.playground, "renamed")
+    if not playground.in_vpc_prefix:
+        pytest.skip("a name server needs port 53, and so root")
+    shell = DocShell(world, tmp_path)
+    deploy_role = "aws cloudformation deploy --stack-name role-of-0-8 --capabilities CAPABILITY_NAMED_IAM"
+    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
+    parameters["PermissionsBoundary"] = playground.get_outputs("role-of-0-8")["PermissionsBoundary"]
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    endpoints = playground.get_outputs(world.stack)["ClientEndpoints"]
+    names = ("renamed.internal", "renamed-1.renamed.internal", "renamed-2.renamed.internal")
+
+    def assert_names_lead_to_the_machines() -> None:
+        addresses = [machine.address for machine in world.machines]
+        expected = [sorted(addresses), *([address] for address in addresses)]
+        assert [resolve_records(playground, name) for name in names] == expected
+        assert playground.get_outputs(world.stack)["ClientEndpoints"] == endpoints
+
+    with assert_names_always_resolve(playground, *names):
+        for changes in ({"ClusterSize": "1"}, {"Members": "green"}):
+            with world.inject_fault("lose", "Update Custom::EtcdCluster"):
+                assert playground.deploy(world.stack, changes).status == "UPDATE_ROLLBACK_COMPLETE"
+            assert_names_lead_to_the_machines()
+        assert playground.deploy(world.stack, {"Replace1": "green"}).ok
+        assert_names_lead_to_the_machines()
+        # The boundary denies GetChange, so the function waits a fixed time.
+        assert world.resize(2, Replace2="green").seconds > PROPAGATION_SECONDS
+        assert_names_lead_to_the_machines()
+    assert playground.get_outputs(world.stack)["Warnings"] == "none"
+    world.delete()
+    shell.run_commands(["aws cloudformation delete-stack --stack-name role-of-0-8"])
 
 
 def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:

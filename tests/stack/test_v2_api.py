@@ -91,4 +91,4 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
         desk.deploy(UPGRADE_COMMANDS, {NEW_VERSION: new})
         assert playground.get_outputs("legacy")["EtcdVersion"] == NEW_VERSION
         desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
-    assert playground.get_outputs("legacy")["Warnings"] == "none"
+    assert "v2" not in playground.get_outputs("legacy")["Warnings"]

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
 import dns.resolver
 
 from etcd_resize.model.membership import parse_host
 from playground.client.local import Playground
+
+LOOKUP_INTERVAL_SECONDS = 0.2
 
 
 def resolve_records(playground: Playground, name: str, record_type: str = "A") -> list[str]:
@@ -30,3 +37,29 @@ def resolve_endpoint_addresses(playground: Playground, stack: str) -> set[str]:
         for host in hosts
         for address in ([host] if host[-1].isdigit() else resolve_records(playground, host))
     }
+
+
+@contextmanager
+def assert_names_always_resolve(playground: Playground, *names: str) -> Iterator[None]:
+    """Look the names up repeatedly during the block, and assert that each always has an address.
+
+    Nothing is checked if the VPC has no name server.
+    """
+    done = threading.Event()
+
+    def collect_misses() -> list[str]:
+        misses: list[str] = []
+        while playground.in_vpc_prefix:
+            is_last_round = done.wait(LOOKUP_INTERVAL_SECONDS)
+            misses += [name for name in names if not resolve_records(playground, name)]
+            if is_last_round:
+                break
+        return misses
+
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(collect_misses)
+        try:
+            yield
+        finally:
+            done.set()
+    assert future.result() == []

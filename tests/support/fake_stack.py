@@ -38,6 +38,7 @@ from tests.support.fake_bucket import FakeCopyBucket
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_cloudformation import FakeCloudFormation, get_entry_instance
 from tests.support.fake_etcd import SERVING, FakeCluster
+from tests.support.fake_route53 import FakeHostedZone
 from tests.support.in_process_proxy import create_invoker
 
 STABILIZATION_SECONDS = 5
@@ -109,6 +110,7 @@ class FakeStack(FakeCloudFormation):
     machines: dict[str, FakeMachine] = field(default_factory=dict)
     """The simulated instances, by instance ID."""
     copy_bucket: FakeCopyBucket = field(default_factory=FakeCopyBucket)
+    zone: FakeHostedZone = field(init=False)
     boot_seconds: float = 10.0
     data_seconds: float = 0.0
     """How long an instance takes to receive the data of its cluster."""
@@ -127,7 +129,7 @@ class FakeStack(FakeCloudFormation):
     _unstarted: dict[int, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.etcd = FakeCluster(self.clock)
+        self.etcd, self.zone = FakeCluster(self.clock), FakeHostedZone(self.clock)
         if self.existing:
             addresses = [*self.existing.values()]
             self.etcd = FakeCluster.bootstrap(self.clock, addresses, tls=self.tls)
@@ -171,6 +173,7 @@ class FakeStack(FakeCloudFormation):
             fetch_checksums=lambda _: dict.fromkeys(("amd64", "arm64"), "ab" * 32),
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
+            open_hosted_zone=lambda _: self.zone,  # type: ignore[arg-type, return-value]
             run_in_background=run_immediately,
         )
 

@@ -1,13 +1,13 @@
-"""Wrap the APIs of EC2, SSM and Route 53 for a cluster's instances, images and network."""
+"""Wrap the APIs of EC2 and SSM for a cluster's instances, images and network."""
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
@@ -330,11 +330,7 @@ class Images:
             return str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"])
 
 
-DnsRecord: TypeAlias = Mapping[str, Any]
-
 _DELETED_ENDPOINT_STATES = ("deleting", "deleted")
-_RECORD_NOT_FOUND_CODES = {"InvalidChangeBatch", "NoSuchHostedZone"}
-"""The error codes with which Route 53 reports that a record to delete does not exist."""
 
 
 class NetworkInterfaces:
@@ -378,96 +374,6 @@ class NetworkInterfaces:
             self._ec2.modify_network_interface_attribute(
                 NetworkInterfaceId=interface, AssociatePublicIpAddress=public
             )
-
-
-def _get_record_set_key(record: DnsRecord) -> tuple[object, ...]:
-    """Return the name, type and set identifier, which together identify a record in a hosted zone."""
-    return record["Name"].rstrip("."), record["Type"], record.get("SetIdentifier")
-
-
-class HostedZone:
-    """A Route 53 hosted zone.
-
-    Route 53 accepts one change of a zone at a time, and rejects other changes for a moment.
-    """
-
-    _route53 = lazy_client("route53")
-
-    def __init__(self, zone_id: str) -> None:
-        self._id = zone_id
-
-    def upsert_records(self, records: Iterable[DnsRecord]) -> None:
-        """Create or replace these records in one change. Raises Refused if the change fails."""
-        self._change_records("UPSERT", records)
-
-    def delete_records(self, records: Sequence[DnsRecord]) -> None:
-        """Delete these DNS records, and ignore the records that do not exist.
-
-        Nothing is deleted if a newer instance of the member has overwritten any of the records. Raises Refused if
-        Route 53 is busy or denies the change.
-        """
-        try:
-            self._change_records("DELETE", records)
-        except Refused as error:
-            if get_error_code(error) not in _RECORD_NOT_FOUND_CODES:
-                raise
-            if len(records) > 1 and not self._are_records_overwritten(records):
-                for record in records:
-                    self.delete_records([record])
-
-    def _are_records_overwritten(self, records: Sequence[DnsRecord]) -> bool:
-        """Return whether any of these DNS records now has a different value in the zone.
-
-        A different value means that a newer instance of the member has overwritten the record. The records are
-        judged together, because not all of them contain an address that would show the difference.
-        """
-        try:
-            # An alias record has no ResourceRecords, and a hosted zone of the user's own may contain some.
-            values = {
-                _get_record_set_key(record): record.get("ResourceRecords") for record in self._list_records()
-            }
-        except Refused:
-            return False
-        return any(
-            values.get(_get_record_set_key(record), record["ResourceRecords"]) != record["ResourceRecords"]
-            for record in records
-        )
-
-    def list_member_names_by_address(self, domain: str) -> dict[str, str]:
-        """Return a mapping from IP address to member name, read from the zone's A records for ``domain``."""
-        return {
-            record["ResourceRecords"][0]["Value"]: record["SetIdentifier"].rpartition("-")[0]
-            for record in self._list_records(StartRecordName=domain, StartRecordType="A")
-            if (record["Name"].rstrip("."), record["Type"]) == (domain, "A")
-            and "SetIdentifier" in record
-            and record.get("ResourceRecords")  # An alias record has none.
-        }
-
-    def check_empty(self) -> None:
-        """Raise Refused if the zone has records other than its own NS and SOA records."""
-        try:
-            names = [record["Name"] for record in self._list_records() if record["Type"] not in {"NS", "SOA"}]
-        except Refused as error:
-            if get_error_code(error) in _RECORD_NOT_FOUND_CODES:
-                return
-            raise
-        if names:
-            raise Refused(f"the hosted zone {self._id} still has the record {names[0]}", "delete it")
-
-    def _list_records(self, **start: str) -> list[dict[str, Any]]:
-        """Return the first page of the zone's DNS records, which has up to 300 of them.
-
-        ``start`` holds Route 53's arguments for the record at which the page begins, such as ``StartRecordName``.
-        """
-        with translate_aws_errors(f"list the records in the hosted zone {self._id}"):
-            return list(
-                self._route53.list_resource_record_sets(HostedZoneId=self._id, **start)["ResourceRecordSets"]
-            )
-
-    def _change_records(self, action: str, records: Iterable[DnsRecord]) -> None:
-        changes = [{"Action": action, "ResourceRecordSet": record} for record in records]
-        with translate_aws_errors(f"change the records in the hosted zone {self._id}"):
-            self._route53.change_resource_record_sets(HostedZoneId=self._id, ChangeBatch={"Changes": changes})
 
 
 class S3Endpoints:

@@ -6,17 +6,20 @@ Each query takes its boto3 client as an argument, because the command creates cl
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import takewhile
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.errors import Refused
+from etcd_resize.model.dns import DnsRecord, get_record_key
 from etcd_resize.model.specs import ImageDescription
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
+ZONE_NOT_FOUND_CODE = "NoSuchHostedZone"
 _DEFAULT_JSON_KEY = "password"
 """The JSON key under which Secrets Manager itself stores a password."""
 _OPTIONAL_EVENT_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")
@@ -125,3 +128,26 @@ def get_bucket_region(s3: Any, bucket: str) -> str:
         return ""
     headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
     return str(headers.get("x-amz-bucket-region", ""))
+
+
+def list_domain_records(route53: Any, zone: str, domain: str) -> list[DnsRecord]:
+    """Return the records of a domain and of the names below it, without reading the rest of a large hosted zone.
+
+    Route 53 sorts the records by their reversed labels, so these records follow each other.
+    """
+    records = paginate(
+        route53, "list_resource_record_sets", "ResourceRecordSets", HostedZoneId=zone, StartRecordName=domain
+    )
+    return list(takewhile(lambda record: f".{get_record_key(record)[0]}".endswith(f".{domain}"), records))
+
+
+def build_change_batch(upserts: Iterable[DnsRecord], deletions: Iterable[DnsRecord]) -> dict[str, Any]:
+    """Build the argument ``ChangeBatch`` of Route 53's ChangeResourceRecordSets."""
+    actions = (("DELETE", deletions), ("UPSERT", upserts))
+    return {
+        "Changes": [
+            {"Action": action, "ResourceRecordSet": record}
+            for action, records in actions
+            for record in records
+        ]
+    }

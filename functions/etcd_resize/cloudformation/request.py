@@ -14,6 +14,7 @@ from etcd_resize.cloudformation.validators import quote_input
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.options import Options, format_etcd_options, parse_etcd_options
 from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember, Identity, is_tls
 from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
 from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
@@ -153,6 +154,8 @@ class ClusterProperties:
     members: tuple[DesiredMember, ...]
     digest: str
     """The hash of the stack's settings."""
+    dns_names: tuple[MemberNames, ...] = ()
+    """The members whose DNS records this resource publishes."""
 
 
 Properties: TypeAlias = Settings | MemberProperties | UserDataPartProperties | ClusterProperties
@@ -237,6 +240,7 @@ PROPERTY_DEFAULTS = {
     "AutomaticReplacement": "",
     "SnapshotCopyBucket": "",
     "RestoreLeases": LEASES_AUTO,
+    "Names": "",
     **LAUNCH_SETTING_DEFAULTS,
 }
 """The defaults of the properties that were added after their resource type. Each default preserves the earlier
@@ -300,6 +304,12 @@ def _find_property_conflicts(values: Mapping[str, Any]) -> list[str]:
         problems.append("EtcdUser and EtcdPasswordSecret belong together: set both, or neither")
     if values.get("HostedZoneId") and not values.get("Domain", "?"):
         problems.append("HostedZoneId needs a Domain: set Domain to a name in that zone")
+    if "Members" in values:
+        listed = {desired.name for desired in values["Members"]}
+        unlisted = (name for _, _, name, _ in values.get("Names", ()) if name not in listed)
+        problems += [
+            f"Names has {name}, but Members does not: list the same members in both" for name in unlisted
+        ]
     endpoints = values.get("ExistingEndpoints")
     if endpoints and values.get("ExistingTlsBucketKey") and values.get("TlsAuthorities", (1,)) != (1,):
         problems.append("TlsAuthorities is only for the stack that created the cluster: leave it at 1 here")
@@ -459,7 +469,12 @@ _PART_SCHEMA: tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]
 
 
 def _build_cluster_properties(values: Mapping[str, Any]) -> ClusterProperties:
-    return ClusterProperties(values["ClusterName"], values["Members"], values["SettingsDigest"])
+    addresses = {desired.name: desired.identity.address for desired in values["Members"]}
+    dns_names = tuple(
+        MemberNames(zone, domain, name, marker, addresses[name])
+        for zone, domain, name, marker in values["Names"]
+    )
+    return ClusterProperties(values["ClusterName"], values["Members"], values["SettingsDigest"], dns_names)
 
 
 RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]]] = {
@@ -522,6 +537,7 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
         {
             "ClusterName": _CLUSTER_NAME_PARSER,
             "Members": validators.parse_members,
+            "Names": validators.parse_dns_names,
             "SettingsDigest": make_regex_parser(r"[0-9a-f]{16}", "the Digest of Custom::EtcdSettings"),
         },
         _build_cluster_properties,

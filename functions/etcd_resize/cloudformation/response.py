@@ -43,6 +43,7 @@ _S3_DNS_SUFFIXES = {
 }
 """The DNS suffix of S3's hosts in each partition, from botocore's ``endpoints.json``."""
 _LOOPBACK_HOST_PATTERN = re.compile(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?")
+_ADDRESS_URL_PATTERN = re.compile(r"https?://([0-9.]+|\[[^]]+\])(:|/|$)")
 _quote_event_field = partial(quote_value, limit=80)
 _GLOBAL_REGION = "us-east-1"
 """The only region whose buckets can also be reached at a host name without the region."""
@@ -323,6 +324,17 @@ def format_dns_endpoints(state: State, domain: str) -> str:
         return build_client_url(cluster_name if len(urls) == 1 else member_name, tls=members[url].tls)
 
     return ",".join(sorted(map(to_dns_url, urls)))  # Sorting keeps the text stable across replacements.
+
+
+def format_address_warning(endpoints: str, remedy: str) -> str:
+    """Return a warning if any of the comma-separated client URLs has an IP address, or otherwise an empty string.
+
+    Without a ``remedy``, the addresses are those of members that do not belong to the stack.
+    """
+    if not any(_ADDRESS_URL_PATTERN.match(url) for url in endpoints.split(",")):
+        return ""
+    remedy = remedy or "They belong to members outside this stack"
+    return f"ClientEndpoints has IP addresses, which change whenever a member is replaced. {remedy}"
 
 
 def format_member_list(view: ClusterView) -> str:

@@ -26,6 +26,8 @@ MAX_IMAGE_LENGTH = 261
 S3_URI_PATTERN = r"s3://[a-z0-9][a-z0-9.-]{2,62}/[!-~]{1,512}"
 _SHA256_PATTERN = "[0-9A-Fa-f]{64}"
 _MEMBER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}@[0-9.]{7,15}/i-[0-9a-z]{1,32}")
+_DNS_NAMES_PATTERN = re.compile(r"([A-Za-z0-9]+)/([a-z0-9.-]+)/([A-Za-z0-9_-]+)-(blue|green)")
+"""Matches the Ref of ``Custom::EtcdNames``, and captures the zone, the domain, the member's name and its marker."""
 
 quote_input = partial(quote_value, limit=32)
 """Quote and truncate a value from the user for an error message."""
@@ -94,6 +96,22 @@ def parse_members(value: Any) -> tuple[DesiredMember, ...]:
     if len({desired.name for desired in desired_members}) < len(desired_members):
         raise ValueError("has the same member twice")
     return desired_members
+
+
+def parse_dns_names(value: Any) -> tuple[tuple[str, ...], ...]:
+    """Parse the outputs ``Names`` of the members' stacks into the zone, domain, name and marker of each member.
+
+    The entry ``none`` is skipped. It stands for a member without DNS records, or with records that CloudFormation
+    owns.
+    """
+    texts = value if isinstance(value, list) else [value]
+    matches = [_DNS_NAMES_PATTERN.fullmatch(str(text)) for text in texts if text not in ("", "none")]
+    entries = tuple(match.groups() for match in matches if match)
+    if len(entries) < len(matches):
+        raise ValueError("must be a list of the outputs Names of member.yaml")
+    if len({entry[:2] for entry in entries}) > 1:
+        raise ValueError("must have the same hosted zone and domain for all members")
+    return entries
 
 
 def parse_replacement_markers(value: Any) -> tuple[str, ...]:

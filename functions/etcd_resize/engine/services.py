@@ -17,6 +17,7 @@ from etcd_resize.aws.bucket import Bucket, KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.etcd import published
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.instance.reachability import download_verified
@@ -59,6 +60,8 @@ class Services:
     """Returns the content of an internet URL if its SHA-256 is in the list. Raises OSError or ValueError."""
     open_copy_bucket: Callable[[str], CopyBucket] = CopyBucket
     """Returns the bucket with this name, which is in another region or account."""
+    open_hosted_zone: Callable[[str], HostedZone] = HostedZone
+    """Returns the hosted zone with this ID."""
     run_in_background: Callable[[Callable[[], None]], Future[None]] = run_in_thread
     """Starts a task that must not delay the event."""
 

@@ -242,7 +242,7 @@ def _log_report(report: HealthCheck, stack: str, request_id: str) -> None:
     # event.
     logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
     data = serialize_report(report)
-    for key in ("text", "managed", "elected", "newer_version", "findings", "links", "evidence"):
+    for key in ("text", "managed", "dns_names", "elected", "newer_version", "findings", "links", "evidence"):
         del data[key]
     for member in data.pop("members"):
         del member["reachable"], member["follows"]

@@ -2,7 +2,7 @@
 
     Custom::EtcdVpcGuard           refuses to move the stack to another VPC, and lists each of its subnets once
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
-    Custom::EtcdNames              writes the records of one member into the hosted zone
+    Custom::EtcdNames              owns the records of one member, and deletes them with the member
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
     Custom::EtcdNetworkDefaults    remembers the defaults of the release that created the stack
     Custom::EtcdPublicAddress      gives the network interface of one member a public address, or none
@@ -23,13 +23,16 @@ from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.apis import Stacks
-from etcd_resize.aws.ec2 import HostedZone, NetworkInterfaces, S3Endpoints
+from etcd_resize.aws.ec2 import NetworkInterfaces, S3Endpoints
+from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records
 from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Refused
+from etcd_resize.model.dns import MemberNames
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
+from etcd_resize.planning.dns import build_dns_records
 from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
 
 KEEP_ACTIVE_EVENT = {"awake": True}
@@ -252,21 +255,23 @@ def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]
 def handle_dns_records_resource(request: Event) -> ResourceResponse:
     """Write the Route 53 records of one member, or delete them on Delete.
 
-    This handles ``Custom::EtcdNames``. The change is retried, because Route 53 refuses concurrent changes of a
-    zone. CloudFormation's own record resources may give up in that situation.
+    This handles ``Custom::EtcdNames``. With ``PublishWhen: voting``, it writes nothing, because
+    ``Custom::EtcdCluster`` publishes the records. The physical ID is the same in both cases. Otherwise, an update from
+    an earlier release would delete the records in its cleanup.
+
+    The change is retried, because Route 53 refuses concurrent changes of a zone. CloudFormation's own record resources
+    may give up in that situation.
     """
     properties = request["ResourceProperties"]
-    zone, domain, name, marker = (properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker"))
-    records = vpc.build_dns_records(
-        domain, name, properties["Address"], marker, tls=properties["Tls"] == "on"
+    member = MemberNames(
+        *(properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker", "Address"))
     )
-    change = (
-        HostedZone(zone).delete_records
-        if request["RequestType"] == "Delete"
-        else HostedZone(zone).upsert_records
-    )
-    retry_while_refused(lambda: change(records))
-    return ResourceResponse(f"{zone}/{domain}/{name}-{marker}")
+    zone, records = HostedZone(member.zone), build_dns_records(member, tls=properties["Tls"] == "on")
+    if request["RequestType"] == "Delete":
+        retry_while_refused(lambda: zone.delete_member_records(member.domain, records))
+    elif properties.get("PublishWhen") != "voting":
+        retry_while_refused(lambda: zone.change_records(records))
+    return ResourceResponse(f"{member.zone}/{member.domain}/{member.name}-{member.marker}")
 
 
 def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:

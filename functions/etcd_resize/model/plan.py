@@ -119,6 +119,23 @@ class Promote(Step):
 
 
 @dataclass(frozen=True)
+class PublishAddresses(Step):
+    """Make the DNS names lead to exactly these addresses of the stack's voters."""
+
+    addresses: frozenset[str]
+    text = "publish the addresses of the voters in DNS"
+
+
+@dataclass(frozen=True)
+class WithdrawAddresses(Step):
+    """Take the addresses of all leaving members out of DNS in one change, and publish those of the other voters."""
+
+    leaving: frozenset[str]
+    remaining: frozenset[str]
+    text = "withdraw the addresses of the leaving members from DNS"
+
+
+@dataclass(frozen=True)
 class WaitUntilStable(Step):
     """Wait until the members have been continuously healthy for ``seconds``."""
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
+from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.serialization import json_keys
 from etcd_resize.model.specs import (
@@ -337,6 +338,10 @@ class State:
     recovery: RecoveryRecord = RecoveryRecord()
     checkpoint: RecoveryCheckpoint | None = None
     """The state from before the current recovery, or None if no recovery has stopped the members."""
+    dns_names: tuple[MemberNames, ...] = ()
+    """The members whose DNS records ``Custom::EtcdCluster`` publishes and withdraws. A member is added only while the
+    template lists it. The update from release 0.8 therefore withdraws no address, which that release could not
+    publish again in a rollback."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
 from etcd_resize.model.peer_links import PeerLinks
@@ -146,6 +147,8 @@ class HealthReport:
     elected: str = ""
     """The ID of the leader that a majority follows, even if it is too slow to serve reads."""
     managed: tuple[StoredMember, ...] = ()
+    dns_names: tuple[MemberNames, ...] = ()
+    """The members whose DNS records the stack manages, including those whose records it has failed to delete."""
     links: PeerLinks | None = None
     causes: tuple[Problem, ...] = ()
     """Why members are not healthy. Each cause has the name of its member."""

@@ -22,6 +22,7 @@ from etcd_resize.model.plan import (
     Plan,
     Promote,
     ProtectInstance,
+    PublishAddresses,
     Refuse,
     RemoveMember,
     StartEtcd,
@@ -30,6 +31,7 @@ from etcd_resize.model.plan import (
     UnprotectInstance,
     Wait,
     WaitUntilStable,
+    WithdrawAddresses,
 )
 from etcd_resize.model.specs import (
     FAILED,
@@ -114,6 +116,20 @@ class DesiredState:
 
 
 @dataclass(frozen=True)
+class Publication:
+    """What this event has changed in DNS so far."""
+
+    addresses: frozenset[str] | None = None
+    """The addresses that it has last published or tried to publish, or None before the first attempt."""
+    has_failed: bool = False
+    """Whether that attempt has failed."""
+    withdrawn: frozenset[str] = frozenset()
+    """The addresses that it has withdrawn or tried to withdraw."""
+    blocker: Wait | Refuse | None = None
+    """The reason why the members at those addresses must not be sent away yet."""
+
+
+@dataclass(frozen=True)
 class ObservedState:
     """The state of the cluster and of the new instances at one point in time."""
 
@@ -121,6 +137,8 @@ class ObservedState:
     """The view of the cluster, or None until the cluster has started."""
     instances: Mapping[Identity, InstanceStatus]
     """The status of each instance whose member has not joined, or is not healthy yet."""
+    publication: Publication | None = None
+    """The progress in DNS, or None if this event manages no DNS records."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
@@ -155,6 +173,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             # Disarm NOSPACE after all members with a full database have left, and also before the first member
             # joins, because a restored snapshot may contain the alarm.
             or plan_disarm_nospace_alarm(view, target.quotas, disarmed=progress.disarmed)
+            or _plan_dns_change(target, view, progress, observed.publication)
             or (new_members and _find_join_blocker(target, view))
             or _refuse_if_new_instance_failed_or_incompatible(
                 observed, new_members, [member.health.version for member in view.voters]
@@ -165,7 +184,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             or plan_instance_protection_changes(target, progress)
             or _plan_stabilization(target, view, progress)
             or (
-                *_plan_voter_removals(target, view, progress),
+                *_plan_voter_removals(target, view, progress, observed.publication),
                 *_plan_unprotect_removed_instances(target, view, progress),
             )
         )
@@ -589,10 +608,36 @@ def _wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Me
     return None if target.rollback else wait_if_unhealthy(staying, target.addresses)
 
 
-def _plan_voter_removals(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
+def _plan_dns_change(
+    target: DesiredState, view: ClusterView, progress: Progress, publication: Publication | None
+) -> tuple[Step, ...]:
+    """Plan to publish the addresses of new voters, or to withdraw the addresses of all leaving ones.
+
+    The withdrawal comes as soon as the healthy leaving members could be removed, so that the clients' caches expire
+    during the stabilization and the snapshot. A failed publication is not repeated here, because it must not delay
+    the joins.
+    """
+    if publication is None or not view.has_quorum:
+        return ()
+    voters = frozenset(host for member in view.voters for host in member.hosts) & target.addresses
+    desired = frozenset(member.identity.address for member in target.members)
+    if voters - desired - publication.withdrawn and desired <= voters:
+        removals = _plan_voter_removals(target, view, progress)
+        if any(isinstance(step, RemoveMember) and step.member.health.serving for step in removals):
+            return (WithdrawAddresses(voters - desired, desired),)
+    addresses = voters - publication.withdrawn
+    if view.learners or publication.has_failed or addresses == publication.addresses:
+        return ()
+    return (PublishAddresses(addresses),)
+
+
+def _plan_voter_removals(
+    target: DesiredState, view: ClusterView, progress: Progress, publication: Publication | None = None
+) -> tuple[Step, ...]:
     """Plan to remove the voters that are no longer desired, starting with the unhealthy ones.
 
-    Before the first removal, the plan takes a snapshot, and transfers the leadership to a member that stays.
+    Before the first removal, the plan takes a snapshot, and transfers the leadership to a member that stays. The
+    healthy members also wait until their clients have noticed the withdrawal of their addresses.
 
     All removals are checked in advance. The plan waits if the healthy voters would not be a quorum after each
     removal. It refuses to remove the last voter.
@@ -621,6 +666,13 @@ def _plan_voter_removals(target: DesiredState, view: ClusterView, progress: Prog
     steps: list[Step] = []
     if not progress.snapshot_taken:
         steps.append(TakeSnapshot(choose_snapshot_source(view, avoid=departing)))
+    dead = [member for member in departing if not member.health.serving]
+    if publication and publication.blocker and dead != departing:
+        return (
+            *steps,
+            *(RemoveMember(member) for member in dead if member != view.leader),
+            publication.blocker,
+        )
     if view.leader and view.leader in departing:
         steps.append(plan_leadership_transfer(view, view.leader, departing))
     return (*steps, *map(RemoveMember, departing))

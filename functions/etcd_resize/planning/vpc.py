@@ -1,19 +1,13 @@
-"""Plan the members' DNS records, and the S3 gateway endpoint that the stacks in a VPC share.
-
-This module does no I/O.
-"""
+"""Plan the S3 gateway endpoint that the stacks in a VPC share. This module does no I/O."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.records import parse_stack_name
-
-DNS_TTL_SECONDS = 10
-"""The TTL of every record. It is short, so that clients learn a new address long before the old member leaves."""
 
 
 def find_vpc_change_problem(current: str, requested: str) -> Problem | None:
@@ -25,37 +19,6 @@ def find_vpc_change_problem(current: str, requested: str) -> Problem | None:
         f"VpcId cannot be changed, because members in {requested} could not reach those in {current}",
         f"set VpcId={current} and its subnets again, or restore a snapshot into a new stack in the other VPC",
     )
-
-
-def build_dns_records(
-    domain: str, name: str, address: str, marker: str, *, tls: bool
-) -> list[dict[str, Any]]:
-    """Build a member's A and SRV records as Route 53 resource record sets.
-
-    ``marker`` is ``blue`` or ``green``, and distinguishes a member from its replacement. During a replacement, the
-    member's name has records for both markers.
-
-    AWS does not document whether two such records may have the same value. The weight of the SRV records therefore
-    depends on the marker, which keeps the values distinct.
-    """
-    ssl_suffix, weight = "-ssl" if tls else "", 2 if marker == "green" else 1
-    values = {
-        (f"{name}.{domain}", "A"): address,
-        (domain, "A"): address,
-        (f"_etcd-client{ssl_suffix}._tcp.{domain}", "SRV"): f"0 {weight} 2379 {name}.{domain}",
-        (f"_etcd-server{ssl_suffix}._tcp.{domain}", "SRV"): f"0 {weight} 2380 {name}.{domain}",
-    }
-    return [
-        {
-            "Name": record_name,
-            "Type": record_type,
-            "TTL": DNS_TTL_SECONDS,
-            "MultiValueAnswer": True,
-            "SetIdentifier": f"{name}-{marker}",
-            "ResourceRecords": [{"Value": value}],
-        }
-        for (record_name, record_type), value in values.items()
-    ]
 
 
 ROUTE_TABLES_TAG = "etcd-resize:route-tables"

@@ -24,6 +24,7 @@ from typing import Any
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase, backfill_recovery_record
+from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor, take_snapshot
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
@@ -333,7 +334,15 @@ class _RecoveryProcedure:
                 settled=False,
             )
         )
-        return self._build_replace_reply(self._stack.connect_to_endpoints(self._stack.state.endpoints).view())
+        view = self._stack.connect_to_endpoints(self._stack.state.endpoints).view()
+        # An abandoned instance may come back with the old cluster, so clients must no longer find it.
+        request = self._build_cluster_request(
+            state, tuple(managed.desired for managed in previous_state.members)
+        )
+        DnsPublisher(self._stack, request).publish(
+            frozenset(host for voter in view.voters for host in voter.hosts)
+        )
+        return self._build_replace_reply(view)
 
     def _handle_failed_bootstrap(self, member: DesiredMember, reason: Refused) -> None:
         """Go back to the phase ``stopping``, so that another member can try, or raise ``reason`` if none can.

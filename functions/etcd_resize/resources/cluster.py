@@ -18,6 +18,7 @@ from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine.ca_import import backfill_peer_name_checks
 from etcd_resize.engine.departure import DepartedMemberAlarms, delete_stack_keys
+from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes, Services
@@ -33,7 +34,7 @@ from etcd_resize.maintenance.renewal import (
 )
 from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
-from etcd_resize.model.plan import Plan, ProtectInstance
+from etcd_resize.model.plan import Plan, ProtectInstance, PublishAddresses, WithdrawAddresses
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
 from etcd_resize.planning import resize
@@ -269,6 +270,8 @@ class ClusterReconciler:
         self._pending_members: list[Identity] = []
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
         self._is_rollback = False
+        self._last_view: ClusterView | None = None
+        self._publisher = DnsPublisher(self._stack, self._request)
 
     def may_have_foreign_members(self) -> bool:
         """Return whether an existing cluster may have members that do not belong to this stack.
@@ -292,6 +295,7 @@ class ClusterReconciler:
         that. CloudFormation terminates instances next, so the instances of members that may still vote are then
         protected, even with ProtectMachines=false.
         """
+        self._publisher.record_requested_names()
         state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
         # This must be a rollback. The recovery that stopped the members continues.
         if state.recovery.unfinished:
@@ -317,9 +321,23 @@ class ClusterReconciler:
             )
         else:
             self._resize_ignoring_failure_in_rollback(desired_entries)
+        self._publish_voters()
         backfill_peer_name_checks(self._stack)
         rotate_certificate_authority(self.executor)
         return self._ensure_dns_names_and_build_response()
+
+    def _publish_voters(self) -> None:
+        """Make the DNS names lead to the stack's voters. A failure only results in a warning.
+
+        If the cluster was not observed, or did not respond, the members in the stored state count as voters.
+        """
+        managed = self._stack.state.members
+        if view := self._last_view:
+            self._publisher.finish({host for member in view.voters for host in member.hosts})
+        else:
+            self._publisher.finish(
+                {member.identity.address for member in managed if member.desired in self._desired_members}
+            )
 
     def _resize_ignoring_failure_in_rollback(self, desired_entries: tuple[str, ...]) -> None:
         """Resize the cluster, and tolerate a failure if CloudFormation is rolling the stack back.
@@ -396,15 +414,26 @@ class ClusterReconciler:
         # A new cluster has no other endpoint.
         bootstrap_endpoints = (desired.identity.client_url for desired in self._desired_members[:1])
         gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
-        loop, log_saver = self.executor.create_loop(gateway), LogSaver(self._stack, self._desired_members)
+        publisher = self._publisher
+        loop = self.executor.create_loop(
+            gateway,
+            {
+                PublishAddresses: lambda step: publisher.publish(step.addresses),
+                WithdrawAddresses: lambda step: publisher.withdraw(step, is_rollback=self._is_rollback),
+            },
+        )
+        log_saver = LogSaver(self._stack, self._desired_members)
         alarms = DepartedMemberAlarms(gateway, self._services.clock)
 
         def observe_and_save_logs() -> ObservedState:
             observed = self._observe_cluster_and_instances(gateway)
             if observed.view:
+                self._last_view = observed.view
                 log_saver.start_due_uploads(observed.view)
                 alarms.disarm_after_departures(observed.view, self._stack.state.quotas)
-            return observed
+            # A recovery publishes only at its end, because its members leave and rejoin.
+            is_recovery = self._stack.state.recovery.unfinished
+            return replace(observed, publication=None if is_recovery else publisher.observe())
 
         def plan_next_steps(observed: ObservedState, progress: Progress) -> Plan:
             def plan(view: ClusterView | None) -> Plan:
@@ -575,34 +604,40 @@ class ClusterReconciler:
         The attributes come from the last completed reconciliation. This first renews the member certificates that
         lack their DNS names.
         """
-        use_dns_names = self._add_dns_names_and_check_usable()
+        obstacle = self._add_dns_names_and_find_obstacle()
         state = self._stack.state
         current_settings = {**dict(self._settings.launch_settings), "Release": AGENT_VERSION}
         if self._stack.authority and not self._settings.endpoints:
             current_settings[PEER_NAME_CHECK] = "on"
-        attributes_to_send = {
+        attributes = {
             **dict(state.response),
             "Outdated": response.format_outdated_members(state, current_settings),
         }
-        if use_dns_names:
-            attributes_to_send["Endpoints"] = response.format_dns_endpoints(state, self._settings.domain)
-        return attributes_to_send
+        if not obstacle:
+            attributes["Endpoints"] = response.format_dns_endpoints(state, self._settings.domain)
+        warnings = (
+            self._publisher.warning,
+            response.format_address_warning(attributes.get("Endpoints", ""), obstacle),
+            *self._stack.stored_settings.warnings,
+        )
+        return {**attributes, "Warnings": "; ".join(filter(None, warnings)) or "none"}
 
-    def _add_dns_names_and_check_usable(self) -> bool:
-        """Add missing DNS names to the members' certificates, and return whether clients can use those names.
+    def _add_dns_names_and_find_obstacle(self) -> str:
+        """Add missing DNS names to the members' certificates, and return why clients cannot use those names.
 
-        Clients can use the names if the domain resolves in the VPC, and every member's certificate has its names.
+        The result is empty if the domain resolves in the VPC, and every member's certificate has its names.
         """
         domain = self._settings.domain
         try:
-            return (
-                add_dns_names_to_certificates(self._stack)
-                and bool(domain)
-                and self._services.proxy.can_resolve(domain)
-            )
+            has_certificates = add_dns_names_to_certificates(self._stack)
         except Retryable as reason:
             # The membership is correct, so this failure must not roll back the update.
-            logger.warning(
-                "the outputs have IP addresses instead of DNS names until the next update: %s", reason
-            )
-            return False
+            logger.warning("cannot add the DNS names to the certificates: %s", reason)
+            has_certificates = False
+        if not domain:
+            return "Set Domain to get DNS names"
+        if not has_certificates:
+            return "Not all members have their DNS names in their certificates, so replace those that Outdated lists"
+        if self._publisher.are_names_unresolvable(self.executor.deadline, is_rollback=self._is_rollback):
+            return f"{domain} does not resolve in the VPC, so check its DNS settings, and deploy a change"
+        return ""

@@ -13,9 +13,9 @@ of the playground, and only as the control files in the folder `FAULTS_ORDERS/<s
     events   If this file exists, each event is appended to it as a line of JSON.
 
 Each step of a resize has the injection points `before-` and `after-`: settings, userdata, turn (taking the lock),
-order (the join command), add, protect, promote, start, snapshot, move-leader, remove, disarm, unprotect, accept and
-answer. In `hand-out`, a member receives a renewed certificate. In `restart`, a member restarts to trust another
-certificate authority. At a `before-` point, the function has not yet checked that it still holds the lock.
+order (the join command), add, protect, promote, start, withdraw, snapshot, move-leader, remove, disarm, unprotect,
+accept and answer. In `hand-out`, a member receives a renewed certificate. In `restart`, a member restarts to trust
+another certificate authority. At a `before-` point, the function has not yet checked that it still holds the lock.
 `at-add`, `at-promote` and `at-remove` lie between that check and the change. At `over`, an event for the resource
 Cluster has ended.
 
@@ -54,6 +54,7 @@ POINT_NAMES_BY_STEP = {
     "StartEtcd": "start",
     "ProtectInstance": "protect",
     "Promote": "promote",
+    "WithdrawAddresses": "withdraw",
     "TakeSnapshot": "snapshot",
     "MoveLeader": "move-leader",
     "RemoveMember": "remove",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from playground.faults import invariants
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import (
@@ -28,12 +29,12 @@ from playground.faults.world import RETRY_DELAYS_SECONDS, FaultWorld
 KILL_AND_RETRY_STEPS = {
     GROW: ("settings", "userdata", "turn", "order", "add", "protect", "promote", "accept", "answer"),
     SHRINK: ("snapshot", "move-leader", "remove", "unprotect", "accept", "answer"),
-    REPLACE: ("add", "promote", "remove", "answer"),
+    REPLACE: ("add", "promote", "withdraw", "remove", "answer"),
 }
 """The steps after which the function is killed and then retried by Lambda."""
 KILL_WITHOUT_RETRY_POINTS = {
     GROW: ("after-order", "after-add", "after-promote", "before-answer"),
-    SHRINK: ("after-move-leader", "after-remove", "after-unprotect", "before-answer"),
+    SHRINK: ("after-withdraw", "after-move-leader", "after-remove", "after-unprotect", "before-answer"),
     REPLACE: ("after-add", "after-promote", "after-remove"),
 }
 CANCEL_POINTS = {
@@ -42,7 +43,17 @@ CANCEL_POINTS = {
         "before-answer",
     ),
     SHRINK: ("before-move-leader", "before-remove", "at-remove", "before-unprotect", "before-answer"),
-    REPLACE: ("before-add", "before-promote", "before-remove", "after-remove", "before-answer"),
+    REPLACE: (
+        *(
+            "before-add",
+            "before-promote",
+            "before-withdraw",
+            "after-withdraw",
+            "before-remove",
+            "after-remove",
+        ),
+        "before-answer",
+    ),
 }
 POINTS_AFTER_REMOVAL = {"after-remove", "before-unprotect", "before-accept", "before-answer"}
 """The points at which a member has already been removed. The rollback adds it back as a new member."""
@@ -65,6 +76,7 @@ def kill_lambda_during_resize_and_check_outcome(
         if not retried:
             world.time_out_custom_resource_event()
     resize.expect_status_and_healthy_voters(world, UPDATE_COMPLETE if retried else UPDATE_ROLLBACK_COMPLETE)
+    world.problems += invariants.find_dns_violations(world)
 
 
 def check_lambda_killed_in_update_and_rollback(
@@ -105,6 +117,7 @@ def check_cancelled_resize_rolls_back(
         world.wait_for_healthy_voters(resize.initial_size + 1)
         return
     world.wait_for_healthy_voters(resize.initial_size)
+    world.problems += invariants.find_dns_violations(world)
     has_left = resize != GROW and point in POINTS_AFTER_REMOVAL
     world.expect(has_left or read_member_ids(world) == original_ids, "the member IDs have changed")
 

@@ -22,7 +22,7 @@ from urllib3.util import connection
 
 from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.aws.ec2 import HostedZone, Images, Instances
+from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
 from etcd_resize.model.health_history import HealthHistory
@@ -40,7 +40,6 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
-from etcd_resize.planning.vpc import build_dns_records
 from tests.support.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
@@ -779,28 +778,6 @@ def test_only_errors_after_which_the_function_may_have_run_count_as_unanswered(
         with pytest.raises(kind) as refusal:
             LambdaFunction("etcd-etcd-inside").invoke({}, 40.0)
     assert type(refusal.value) is kind
-
-
-def test_dns_records_of_replacement_instance_are_not_removed() -> None:
-    """The SRV records of the old and the new instance have the same values."""
-    old, new = (
-        build_dns_records("etcd.internal", "etcd-2", address, "blue", tls=True)
-        for address in ("10.0.0.2", "10.0.0.9")
-    )
-    zone = HostedZone("Z1")
-    for existing, removed in ((new, []), (old[2:], old)):
-        with Stubber(zone._route53) as route53:
-            route53.add_client_error("change_resource_record_sets", "InvalidChangeBatch")
-            named = [{**record, "Name": f"{record['Name']}."} for record in existing]
-            page = {"ResourceRecordSets": named, "IsTruncated": False, "MaxItems": "300"}
-            route53.add_response("list_resource_record_sets", page)
-            for record in removed:
-                change = {"Changes": [{"Action": "DELETE", "ResourceRecordSet": record}]}
-                wanted = {"HostedZoneId": "Z1", "ChangeBatch": change}
-                done = {"ChangeInfo": {"Id": "C1", "Status": "PENDING", "SubmittedAt": datetime.now(UTC)}}
-                route53.add_response("change_resource_record_sets", done, wanted)
-            zone.delete_records(old)
-            route53.assert_no_pending_responses()
 
 
 class _FakeLambdaHandler(BaseHTTPRequestHandler):

@@ -1,31 +1,14 @@
-"""Test that the functions handle responses in which EC2 or Route 53 omits optional fields."""
+"""Test that the functions handle responses in which EC2 omits optional fields."""
 
 from __future__ import annotations
 
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
-from etcd_resize.aws.ec2 import HostedZone, Images, Instances
+from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.queries import parse_image
 from etcd_resize.errors import Refused
-from etcd_resize.planning import vpc
-
-ALIAS = {"Name": "etcd.test.", "Type": "A", "SetIdentifier": "own", "AliasTarget": {"DNSName": "lb.test."}}
-
-
-def test_alias_records_in_the_users_zone_are_ignored() -> None:
-    zone, route53 = HostedZone("Z1"), Mock()
-    zone._route53 = route53
-    route53.list_resource_record_sets.return_value = {"ResourceRecordSets": [ALIAS]}
-    assert zone.list_member_names_by_address("etcd.test") == {}
-
-    records = vpc.build_dns_records("etcd.test", "etcd-1", "10.0.0.1", "blue", tls=True)
-    not_found = ClientError({"Error": {"Code": "InvalidChangeBatch"}}, "ChangeResourceRecordSets")
-    route53.change_resource_record_sets.side_effect = not_found
-    zone.delete_records(records)
-    assert route53.change_resource_record_sets.call_count == 1 + len(records)
 
 
 def test_a_retirement_without_a_date_is_still_announced() -> None:

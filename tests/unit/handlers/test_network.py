@@ -6,6 +6,7 @@ Members of new stacks have no public address. Members of older stacks keep the d
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -123,6 +124,20 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
     assert send_defaults_event(monkeypatch, ThrottledEc2()).attributes["PublicAddresses"] == "subnet"
 
 
+@pytest.mark.parametrize("action", ["Create", "Update", "Delete"])
+def test_records_that_the_cluster_publishes_keep_their_id_and_are_only_deleted(
+    action: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(network, "HostedZone", zone := Mock())
+    properties = {"HostedZoneId": "Z1", "Domain": "etcd.internal", "Name": "etcd-1", "Address": "10.0.0.5"}
+    properties |= {"Marker": "blue", "Tls": "on", "PublishWhen": "voting"}
+    response = network.handle_dns_records_resource({"RequestType": action, "ResourceProperties": properties})
+    assert response.physical_id == "Z1/etcd.internal/etcd-1-blue"
+    assert [call[0] for call in zone.return_value.method_calls] == ["delete_member_records"] * (
+        action == "Delete"
+    )
+
+
 def test_dns_change_is_retried_while_route_53_is_busy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -132,12 +147,10 @@ def test_dns_change_is_retried_while_route_53_is_busy(
         def __init__(self, _: str) -> None:
             pass
 
-        def upsert_records(self, records: list[dict[str, Any]]) -> None:
+        def change_records(self, records: list[dict[str, Any]]) -> None:
             if refusals:
                 raise refusals.pop()
             written.extend(records)
-
-        delete_records = upsert_records
 
     monkeypatch.setattr(network, "HostedZone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)

@@ -17,6 +17,7 @@ SAMPLE_VALUES = {
     "bool": True,
     "int": 7,
     "float": 5.0,
+    "frozenset[str]": frozenset({IDENTITY.address}),
     "Identity": IDENTITY,
     "DesiredMember": DesiredMember(IDENTITY, "i-2"),
     "tuple[DesiredMember, ...]": (DesiredMember(IDENTITY, "i-2"),),

@@ -56,6 +56,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
             StoredMember(managed.name, managed.identity.address, managed.instance, managed.quota)
             for managed in state.members
         ),
+        dns_names=state.dns_names,
         links=observed.links,
         causes=tuple(observed.causes),
         evidence={member.name: collect_figures(member) for member in observed.evidence},

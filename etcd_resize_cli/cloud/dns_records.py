@@ -1,0 +1,135 @@
+"""Compare the members' DNS records with the cluster's voters, and correct them.
+
+The desired records come from ``planning.dns``, which the stack's updates use, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
+from etcd_resize.errors import REPAIR_COMMAND, Problem
+from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_key, get_record_values
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.dns import RecordChanges, build_dns_records, merge_member_names, plan_record_changes
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+
+
+@dataclass(frozen=True)
+class DomainRecords:
+    """The records in a cluster's domain, and the members that the stack has at that time."""
+
+    records: tuple[DnsRecord, ...]
+    members: tuple[MemberNames, ...]
+    tls: bool
+    permanent_addresses: frozenset[str] = frozenset()
+    """The addresses of the members whose records exist for as long as their instances do, as up to release 0.8. They
+    are never withdrawn, because no update would publish them again."""
+
+    def plan_changes(self, report: HealthReport) -> RecordChanges:
+        """Return the changes after which the names lead to the stack's voters.
+
+        If the voters are unknown, nothing is deleted, and every member that no recovery has abandoned counts as one.
+        """
+        if report.recovering:
+            return RecordChanges()
+        names = [member.name for member in self.members]
+        if not (report.has_quorum and report.members):
+            addresses = {member.address for member in self.members if member.name not in report.abandoned}
+            return replace(
+                plan_record_changes(self.members, self.records, addresses, names, tls=self.tls), obsolete=()
+            )
+        voters = {member.address for member in report.members if not member.learner}
+        members = merge_member_names((*self._list_leftovers(voters), *report.dns_names), self.members)
+        return plan_record_changes(
+            members, self.records, voters | self.permanent_addresses, names, tls=self.tls
+        )
+
+    def _list_leftovers(self, voters: Collection[str]) -> Iterator[MemberNames]:
+        """Yield the predecessors and successors of the members that do not vote, but still have a name."""
+        values = {get_record_key(record): get_record_values(record) for record in self.records}
+        for member in self.members:
+            other = replace(member, marker="blue" if member.marker == "green" else "green")
+            addresses = values.get(get_record_key(build_dns_records(other, tls=self.tls)[0]), [])
+            if (
+                len(addresses) == 1
+                and addresses[0] not in voters
+                and member.address not in self.permanent_addresses
+            ):
+                yield replace(other, address=addresses[0])
+
+
+def read_records(account: Account, stack: Stack) -> list[DnsRecord] | str:
+    """Return the records in the cluster's domain.
+
+    If the hosted zone was deleted, return its ID instead. If the records cannot be read, return an empty string.
+    """
+    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    if not (zone and domain):
+        return ""
+    try:
+        return list_domain_records(account.client("route53"), zone, domain)
+    except ClientError as error:
+        return zone if get_error_code(error) == ZONE_NOT_FOUND_CODE else ""
+
+
+def build_domain_records(
+    stack: Stack, member_stacks: Iterable[Stack], records: Iterable[DnsRecord]
+) -> DomainRecords:
+    """Combine the records in a cluster's domain with the members that its nested stacks describe."""
+    zone, domain = stack.outputs["HostedZoneId"], stack.outputs["Domain"]
+    members = {
+        MemberNames(zone, domain, desired.name, nested.parameters["Colour"], desired.identity.address): nested
+        for nested in member_stacks
+        if (desired := DesiredMember.parse(nested.outputs.get("Listed", "")))
+    }
+    permanent = (
+        member.address for member, nested in members.items() if nested.outputs.get("Names", "none") == "none"
+    )
+    return DomainRecords(
+        tuple(records), tuple(members), stack.parameters.get("Tls") != "off", frozenset(permanent)
+    )
+
+
+def describe_problems(changes: RecordChanges) -> Iterator[Problem]:
+    """Yield a problem for the missing records, one for those with wrong values, and one for the obsolete ones."""
+    if changes.missing:
+        names = ", ".join(dict.fromkeys(record["Name"] for record in changes.missing))
+        yield Problem(
+            "missing", f"the hosted zone lacks DNS records of {names}", "write them again", REPAIR_COMMAND
+        )
+    if changes.wrong:
+        text = f"DNS records do not lead to their members. They should be {_format_records(changes.wrong)}"
+        yield Problem("missing", text, "correct them", REPAIR_COMMAND)
+    if changes.obsolete:
+        records = [record for record in changes.obsolete if record["Type"] == "A"] or changes.obsolete
+        text = f"DNS records lead to members that have left ({_format_records(records)})"
+        yield Problem("missing", text, "delete them", REPAIR_COMMAND)
+
+
+def _format_records(records: Iterable[DnsRecord]) -> str:
+    return ", ".join(
+        f"{get_record_key(record)[0]} → {' '.join(get_record_values(record))}" for record in records
+    )
+
+
+def apply_changes(account: Account, stack: Stack, changes: RecordChanges) -> None:
+    """Write the missing and the wrong records, and then delete the obsolete ones. Raise ClientError if that fails.
+
+    These are two changes, because the operators' policy of release 0.8 allows only the first.
+    """
+    batches = (
+        build_change_batch((*changes.missing, *changes.wrong), ()),
+        build_change_batch((), changes.obsolete),
+    )
+    for batch in batches:
+        if batch["Changes"]:
+            account.client("route53").change_resource_record_sets(
+                HostedZoneId=stack.outputs["HostedZoneId"], ChangeBatch=batch
+            )

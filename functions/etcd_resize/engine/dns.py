@@ -1,0 +1,261 @@
+"""Publish the addresses of the stack's voters in Route 53, and withdraw them before their members leave.
+
+``planning.dns`` decides on the records, and ``planning.resize`` on the moment. An outage of Route 53 stops only the
+removal of a healthy member in an update. In all other cases, it results in a warning.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
+from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, Refused, Retryable
+from etcd_resize.model.dns import get_record_key
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Refuse, Wait, WithdrawAddresses
+from etcd_resize.planning import dns
+from etcd_resize.planning.resize import Publication
+
+RETRY_TIMEOUT_SECONDS = 20.0
+"""How long a change that an update depends on is retried. A new permission takes a few seconds to apply."""
+POLL_INTERVAL_SECONDS = 1.0
+"""The pause between two calls. Route 53 allows each account five calls a second."""
+LOOKUP_ROUNDS = 2
+"""How often each name must be missed before the names count as unresolvable."""
+PROPAGATION_REASON = "Route 53 is sending the changed DNS records to its name servers"
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class _Change:
+    """A change that Route 53 has accepted. All times are in monotonic seconds."""
+
+    id: str
+    submitted_at: float
+    polled_at: float = -math.inf
+    in_sync_at: float | None = None
+
+
+class DnsPublisher:
+    """Reconciles the DNS records of the members in ``State.dns_names``, on behalf of one event that holds the lock."""
+
+    def __init__(self, stack: Stack, request: Request) -> None:
+        self._stack, self._request, self._clock = stack, request, stack.services.clock
+        self._properties = request.properties if isinstance(request.properties, ClusterProperties) else None
+        self._publication = Publication()
+        self._error: Refused | None = None
+        """The reason why the last attempt has failed."""
+        self._last_change: _Change | None = None
+        self._withdrawal: _Change | None = None
+        self._must_withdraw = False
+        """Whether a withdrawal that fails or stays pending must stop the update."""
+        self._initial_names: set[str] | None = None
+        """The names that had an address before this invocation changed anything, or None if that is unknown."""
+        self._is_domain_established = False
+        """Whether an earlier event has published the domain."""
+
+    @cached_property
+    def _zone(self) -> HostedZone:
+        return self._stack.services.open_hosted_zone(self._stack.state.dns_names[0].zone)
+
+    @property
+    def warning(self) -> str:
+        """Return a warning if the records may be wrong, or otherwise an empty string."""
+        if not self._error:
+            return ""
+        return f"the DNS records may be out of date ({self._error.problem.text}), so run {REPAIR_COMMAND}"
+
+    def record_requested_names(self) -> None:
+        """Store the names that the event lists, because the rollback of this event must withdraw them."""
+        state = self._stack.state
+        names = dns.merge_member_names(
+            state.dns_names, self._properties.dns_names if self._properties else ()
+        )
+        self._is_domain_established = state.lock.attempt == 1 and not {*names}.isdisjoint(state.dns_names)
+        if self._is_domain_established and state.settled:  # Route 53 is not needed until the voters change.
+            self._publication = Publication(frozenset(state.quotas))
+        if names != state.dns_names:
+            self._stack.lock.write_state(replace(state, dns_names=names))
+
+    # --- Changes ---
+
+    def publish(self, addresses: frozenset[str]) -> None:
+        """Try once to make the names lead to these addresses."""
+        self._reconcile_records(addresses, timeout=0.0)
+
+    def withdraw(self, step: WithdrawAddresses, *, is_rollback: bool) -> None:
+        """Take the leaving addresses out of DNS. ``observe`` then reports whether their members have to wait."""
+        self._must_withdraw = self._request.action != "Delete" and not is_rollback
+        self._last_change = None
+        # The records are written even if an earlier attempt has done so, because the ID of its change is unknown.
+        self._reconcile_records(
+            step.remaining, timeout=RETRY_TIMEOUT_SECONDS if self._must_withdraw else 0.0, rewrite=True
+        )
+        is_managed = any(member.address in step.leaving for member in self._stack.state.dns_names)
+        self._withdrawal = self._last_change if is_managed and not self._error else None
+        self._publication = replace(self._publication, withdrawn=self._publication.withdrawn | step.leaving)
+        if self._error and get_error_code(self._error) != ZONE_NOT_FOUND_CODE and self._may_refuse:
+            reason = f"the leaving members' addresses are still in DNS: {self._error.problem.text}"
+            self._publication = replace(self._publication, blocker=Refuse(reason, self._error.problem.remedy))
+
+    def finish(self, voter_addresses: Collection[str]) -> None:
+        """Publish the stack's voters unless that has just been done, and forget the members that have left."""
+        state = self._stack.state
+        addresses = frozenset(voter_addresses).intersection(state.quotas)
+        if self._error or self._initial_names is None or addresses != self._publication.addresses:
+            self._reconcile_records(addresses, timeout=RETRY_TIMEOUT_SECONDS)
+        requested = self._properties.dns_names if self._properties else ()
+        names = tuple(
+            member for member in state.dns_names if member in requested or member.address in state.quotas
+        )
+        if not self._error and names != state.dns_names:
+            self._stack.lock.write_state(replace(state, dns_names=names))
+
+    @cached_property
+    def _may_refuse(self) -> bool:
+        """Return whether the withdrawal may fail this event. Only the stack's status reveals some rollbacks."""
+        return self._must_withdraw and not is_rollback_request(self._stack.services, self._request, None)
+
+    def _reconcile_records(self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False) -> None:
+        """Change the records, and retry for ``timeout`` seconds. A failure is remembered and is not raised."""
+        deadline = self._clock.monotonic() + timeout
+        while self._stack.state.dns_names:
+            self._error = self._try_to_change_records(addresses, rewrite=rewrite)
+            if not self._error:
+                break
+            logger.warning("%s", self._error.full_message)
+            if self._clock.monotonic() >= deadline or get_error_code(self._error) == ZONE_NOT_FOUND_CODE:
+                break
+            self._clock.sleep(POLL_INTERVAL_SECONDS)
+        self._publication = replace(self._publication, addresses=addresses, has_failed=bool(self._error))
+
+    def _try_to_change_records(self, addresses: frozenset[str], *, rewrite: bool) -> Refused | None:
+        """Read the records, apply the differences in one change, and return the error of Route 53, if any."""
+        members = self._stack.state.dns_names
+        try:
+            existing = self._zone.list_records(members[0].domain)
+        except Refused as error:
+            return error
+        if self._initial_names is None:
+            self._initial_names = {get_record_key(record)[0] for record in existing if record["Type"] == "A"}
+        staying_names = [desired.name for desired in self._properties.members] if self._properties else []
+        changes = dns.plan_record_changes(
+            members, existing, addresses, staying_names, tls=self._stack.settings.tls_settings is not None
+        )
+        upserts = (*changes.missing, *changes.wrong, *(changes.correct if rewrite else ()))
+        if not (upserts or changes.obsolete):
+            return None
+        self._stack.lock.check_held()  # Route 53 can take seconds to list the records.
+        try:
+            change_id = self._zone.change_records(upserts, changes.obsolete)
+        except Refused as error:
+            return error
+        self._last_change = _Change(change_id, self._clock.monotonic())
+        return None
+
+    # --- Waits ---
+
+    def observe(self) -> Publication | None:
+        """Return the progress for the planner, or None if the stack has no records that this function manages."""
+        if not self._stack.state.dns_names:
+            return None
+        if self._withdrawal:
+            return replace(self._publication, blocker=self._find_blocker(self._withdrawal))
+        return self._publication
+
+    def _find_blocker(self, withdrawal: _Change) -> Wait | Refuse | None:
+        """Return the step that holds the leaving members back while clients may still look up their addresses."""
+        self._poll_change(withdrawal)
+        now = self._clock.monotonic()
+        if withdrawal.in_sync_at is None:
+            waited = now - withdrawal.submitted_at
+            if waited < dns.PROPAGATION_SECONDS or (
+                self._may_refuse and waited < dns.PROPAGATION_TIMEOUT_SECONDS
+            ):
+                return Wait(
+                    "propagation", PROPAGATION_REASON, poll_quickly=True, restarts_stabilization=False
+                )
+            if self._may_refuse:
+                reason = f"Route 53 has not withdrawn the leaving members' addresses after {waited:.0f} s"
+                return Refuse(reason, RETRY_LATER_REMEDY)
+            withdrawal.in_sync_at = now
+        seconds = dns.CLIENT_CACHE_SECONDS if self._stack.settings.stabilization_seconds else 0
+        if now < withdrawal.in_sync_at + seconds:
+            reason = f"clients may have cached the leaving members' addresses for up to {seconds} s"
+            return Wait("caches", reason, poll_quickly=True, restarts_stabilization=False)
+        return None
+
+    def _poll_change(self, change: _Change) -> None:
+        """Record when a change is in sync. If Route 53 does not tell, that is assumed after the documented time."""
+        now = self._clock.monotonic()
+        if change.in_sync_at is not None or now - change.polled_at < POLL_INTERVAL_SECONDS:
+            return
+        try:
+            is_in_sync = self._zone.is_in_sync(change.id)
+        except Refused as reason:
+            is_in_sync = now - change.submitted_at >= dns.PROPAGATION_SECONDS
+            if is_in_sync:
+                logger.warning("the change counts as complete after a fixed time: %s", reason)
+        change.polled_at = self._clock.monotonic()
+        change.in_sync_at = change.polled_at if is_in_sync else None
+
+    # --- Lookups ---
+
+    def are_names_unresolvable(self, deadline: float, *, is_rollback: bool) -> bool:
+        """Return whether there is evidence that the VPC does not resolve the cluster's names.
+
+        That takes repeated misses of several names, because a lookup can get lost, and because a client may have made
+        the resolver cache the miss of one name. The wait for a new domain ends at the monotonic time ``deadline``.
+        """
+        names = self._list_propagated_names(-math.inf if is_rollback else deadline)
+        for number in range(LOOKUP_ROUNDS if names else 0):
+            self._clock.sleep(POLL_INTERVAL_SECONDS if number else 0.0)
+            try:
+                if any(map(self._stack.services.proxy.can_resolve, names)):
+                    return False
+            except Retryable as reason:
+                logger.warning("cannot check whether the VPC resolves %s: %s", names[0], reason)
+                return False
+        return bool(names)
+
+    def _list_propagated_names(self, deadline: float) -> list[str]:
+        """Return the names that are safe to look up. A resolver would cache the miss of any other name for minutes.
+
+        If the stack or the domain is new, this waits until Route 53 serves the new records.
+        """
+        state, domain = self._stack.state, self._stack.settings.domain
+        names = [domain, *(f"{managed.name}.{domain}".lower() for managed in state.members)]
+        if not state.dns_names:  # The members' stacks have written the records.
+            return names
+        if self._initial_names is None and self._is_domain_established:
+            return [domain]
+        # An earlier attempt of this event may have written the records only moments ago.
+        is_first_update_attempt = self._request.action == "Update" and state.lock.attempt == 1
+        if is_first_update_attempt and (
+            old_names := [name for name in names if name in (self._initial_names or ())]
+        ):
+            return old_names
+        if self._error or self._publication.addresses is None or self._clock.monotonic() >= deadline:
+            return []
+        if not self._last_change:
+            self._reconcile_records(self._publication.addresses, timeout=0.0, rewrite=True)
+        return names if self._last_change and self._wait_until_in_sync(self._last_change, deadline) else []
+
+    def _wait_until_in_sync(self, change: _Change, deadline: float) -> bool:
+        """Wait until a change has reached all name servers, and return whether that happened in time."""
+        deadline = min(deadline, change.submitted_at + dns.PROPAGATION_TIMEOUT_SECONDS)
+        self._poll_change(change)
+        if change.in_sync_at is None:
+            logger.info("%spublish the names: %s", PLAN_LOG_PREFIX, Wait("propagation", PROPAGATION_REASON))
+        while change.in_sync_at is None and self._clock.monotonic() < deadline:
+            self._clock.sleep(POLL_INTERVAL_SECONDS)
+            self._poll_change(change)
+        return change.in_sync_at is not None

@@ -1,0 +1,39 @@
+"""Define the DNS records of the members as values. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+DnsRecord: TypeAlias = Mapping[str, Any]
+"""A resource record set, in the format of Route 53's API."""
+DnsRecordKey: TypeAlias = tuple[str, str, str]
+
+
+@dataclass(frozen=True)
+class MemberNames:
+    """The place of one member's records in DNS, and the address to which they lead."""
+
+    zone: str
+    """The ID of the hosted zone."""
+    domain: str
+    name: str
+    marker: str
+    """The replacement marker, which distinguishes the records of a member from those of its replacement."""
+    address: str
+
+    @property
+    def host_name(self) -> str:
+        """Return the member's own DNS name."""
+        return f"{self.name}.{self.domain}"
+
+
+def get_record_key(record: DnsRecord) -> DnsRecordKey:
+    """Return the name, type and set identifier, which together identify a record in a hosted zone."""
+    return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier", "")
+
+
+def get_record_values(record: DnsRecord) -> list[str]:
+    """Return the values of a record without trailing dots, which Route 53 ignores. An alias record has none."""
+    return [entry["Value"].rstrip(".").lower() for entry in record.get("ResourceRecords", ())]

@@ -1,0 +1,129 @@
+"""Decide which DNS records the members must have, and how long their clients need to notice a change.
+
+The update, the rollback, the recovery, ``status`` and ``repair`` all use ``plan_record_changes``. This module does no
+I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_key, get_record_values
+
+DNS_TTL_SECONDS = 10
+"""The TTL of every record."""
+JVM_CACHE_SECONDS = 30
+"""How long a JVM caches an address by default, whatever the TTL of the record is."""
+CLIENT_CACHE_SECONDS = JVM_CACHE_SECONDS + DNS_TTL_SECONDS
+"""How long clients may still use an address after Route 53 has stopped serving it."""
+PROPAGATION_SECONDS = 60.0
+"""How long a change takes to reach all name servers, according to https://aws.amazon.com/route53/faqs/. This time
+applies if Route 53 cannot be asked for the status of the change."""
+PROPAGATION_TIMEOUT_SECONDS = 300.0
+"""How long the removal of a healthy member waits while Route 53 reports the withdrawal as pending."""
+
+
+def build_dns_records(member: MemberNames, *, tls: bool) -> list[DnsRecord]:
+    """Build a member's A and SRV records. The first record is that of the member's own name.
+
+    During a replacement, each name can have records for both markers. AWS does not document whether two such records
+    may have the same value. The weight of the SRV records therefore depends on the marker, which keeps the values
+    distinct.
+    """
+    ssl_suffix, weight = "-ssl" if tls else "", 2 if member.marker == "green" else 1
+    values = {
+        (member.host_name, "A"): member.address,
+        (member.domain, "A"): member.address,
+        (f"_etcd-client{ssl_suffix}._tcp.{member.domain}", "SRV"): f"0 {weight} 2379 {member.host_name}",
+        (f"_etcd-server{ssl_suffix}._tcp.{member.domain}", "SRV"): f"0 {weight} 2380 {member.host_name}",
+    }
+    return [
+        {
+            "Name": record_name,
+            "Type": record_type,
+            "TTL": DNS_TTL_SECONDS,
+            "MultiValueAnswer": True,
+            "SetIdentifier": f"{member.name}-{member.marker}",
+            "ResourceRecords": [{"Value": value}],
+        }
+        for (record_name, record_type), value in values.items()
+    ]
+
+
+@dataclass(frozen=True)
+class RecordChanges:
+    """The differences between the desired records and those in a hosted zone."""
+
+    missing: tuple[DnsRecord, ...] = ()
+    """The desired records that do not exist."""
+    wrong: tuple[DnsRecord, ...] = ()
+    """The desired records that exist with another value."""
+    obsolete: tuple[DnsRecord, ...] = ()
+    """The existing records that must be deleted."""
+    correct: tuple[DnsRecord, ...] = ()
+    """The desired records that need no change."""
+
+
+def plan_record_changes(
+    members: Sequence[MemberNames],
+    existing: Iterable[DnsRecord],
+    addresses: Collection[str],
+    staying_names: Collection[str],
+    *,
+    tls: bool,
+) -> RecordChanges:
+    """Return the changes after which the names lead to exactly those ``members`` that have one of the ``addresses``.
+
+    Only records with the set identifier of one of the ``members`` are changed. If two of them have the same
+    identifier, which happens when a member moves to another subnet, the later one wins.
+
+    Resolvers cache a missing name for minutes, so there are two exceptions. A member in ``staying_names`` keeps its
+    own name until a successor has taken it, and nothing is deleted if the cluster's name would have no address left.
+    """
+    existing_by_key = {get_record_key(record): record for record in existing}
+    published = [member for member in members if member.address in addresses]
+    desired = {
+        get_record_key(record): record
+        for member in published
+        for record in build_dns_records(member, tls=tls)
+    }
+    vacant_names = {*staying_names} - {member.name for member in published}
+    obsolete_keys = {
+        get_record_key(record)
+        for member in members
+        for record in build_dns_records(member, tls=tls)
+        if not (member.name in vacant_names and record["Name"] == member.host_name)
+    } - desired.keys()
+    remaining_names = {key[:2] for key in (existing_by_key.keys() - obsolete_keys) | desired.keys()}
+    if any((member.domain, "A") not in remaining_names for member in members):
+        obsolete_keys = set()
+    present = {key: record for key, record in desired.items() if key in existing_by_key}
+    wrong = tuple(
+        record
+        for key, record in present.items()
+        if get_record_values(record) != get_record_values(existing_by_key[key])
+    )
+    return RecordChanges(
+        missing=tuple(record for key, record in desired.items() if key not in present),
+        wrong=wrong,
+        obsolete=tuple(record for key, record in existing_by_key.items() if key in obsolete_keys),
+        correct=tuple(record for record in present.values() if record not in wrong),
+    )
+
+
+def merge_member_names(
+    stored: Iterable[MemberNames], requested: Sequence[MemberNames]
+) -> tuple[MemberNames, ...]:
+    """Return the names of the members that are leaving, followed by the ``requested`` names.
+
+    Names in another zone or domain are dropped, because CloudFormation's cleanup deletes their records.
+    """
+    places = {(member.zone, member.domain) for member in requested}
+    addresses = {member.address for member in requested}
+    leaving = (
+        member
+        for member in stored
+        if (member.zone, member.domain) in places and member.address not in addresses
+    )
+    return (*leaving, *requested)
