@@ -40,7 +40,7 @@ def format_replacements(members: list[str], single: list[str]) -> str:
 @pytest.fixture(autouse=True)
 def _skip_validation(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the validation of the settings, on which the markers do not depend."""
-    monkeypatch.setattr(settings, "_validate_and_prepare_settings", lambda _, __, now, ___: now)
+    monkeypatch.setattr(settings, "_validate_and_prepare_settings", lambda _, __, record, *___: record)
 
 
 def deploy_and_read_markers(world: FakeStack) -> list[str]:
