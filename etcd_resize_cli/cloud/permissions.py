@@ -36,7 +36,7 @@ class Grant:
     actions: str
     """The actions, separated by spaces."""
     resources: tuple[str, ...] = ("*",)
-    condition: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    condition: Mapping[str, Mapping[str, str | list[str]]] = field(default_factory=dict)
 
 
 _READ_ONLY_GRANTS = (
