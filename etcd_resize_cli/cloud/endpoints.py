@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import sys
-from ipaddress import ip_address
 
-from etcd_resize.model.membership import parse_host
+from etcd_resize.model.membership import is_ip_address, parse_host
 from etcd_resize_cli.cloud.stacks import Stack
 
 CHANGING_ADDRESSES_WARNING = (
@@ -28,7 +27,7 @@ def describe_address_endpoints(endpoints: str, domain: str) -> str:
     ``domain`` is empty if the stack creates no DNS names.
     """
     hosts = [parse_host(url) for url in endpoints.split(",")]
-    addresses = [host for host in hosts if _is_ip_address(host)]
+    addresses = [host for host in hosts if is_ip_address(host)]
     if not addresses:
         return ""
     if not domain:
@@ -41,11 +40,3 @@ def describe_address_endpoints(endpoints: str, domain: str) -> str:
         f"the endpoints contain IP addresses ({', '.join(addresses)}). {CHANGING_ADDRESSES_WARNING} {remedy}."
         " See etcd-resize help clients."
     )
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True

@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -35,7 +34,7 @@ def upload_and_deploy(
         )
 
     if stack := changer.deploy(upload_release, requested, declared):
-        changer.echo(f"Clients find the cluster at {get_endpoints_and_warn_about_addresses(stack)}")
+        changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
         if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
             changer.echo(outdated_notice)
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
-from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id, is_ip_address, parse_host
 from etcd_resize.model.plan import Refuse
 
 _UNREACHABLE_TEXT = "which no other machine can reach"
@@ -26,7 +26,7 @@ def collect_dns_names(view: ClusterView) -> set[str]:
     search domain.
     """
     hosts = {host for member in view.members for host in member.hosts}
-    return {host for host in hosts if "." in host and not _is_ip_address(host)}
+    return {host for host in hosts if "." in host and not is_ip_address(host)}
 
 
 def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Collection[str]) -> Refuse | None:
@@ -73,19 +73,11 @@ def select_remote_urls(urls: Iterable[str]) -> list[str]:
 
 def _is_local_host(host: str) -> bool:
     """Return whether a host name or address always refers to the local host."""
-    if not _is_ip_address(host):
+    if not is_ip_address(host):
         return host == "localhost"
     return ip_address(host).is_unspecified or any(
         ip_address(host) in network for network in _LOOPBACK_NETWORKS
     )
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _mask_url_host(url: str) -> str:
