@@ -326,7 +326,7 @@ bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot 
 	@$(PY) -m bench.prefix_restore $(OPTIONS)
 
 .PHONY: bench-clients
-bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 40 minutes, on a quiet machine (root)
+bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 35 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going client-libraries
 	@$(PY) -m bench.client_libraries $(OPTIONS)
 
