@@ -137,7 +137,9 @@ def change_with_cli_and_import(
     printed = first.desk.run_commands(["etcd-resize replace --all AutoCompactionRetention=1m"])
     assert 'parameters = {\n    AutoCompactionRetention = "1m"\n  }' in printed
 
-    assert world.playground.deploy("etcd", {"ManagedBy": ""}).ok, "now it is a stack of sam"
+    # This makes it a stack of sam, which removes the tags that a deployment does not repeat.
+    deploy = world.playground.build_deploy_command("etcd", {"ManagedBy": ""}, world.playground.built_template)
+    world.playground.run_command(*deploy, "--tags", "cost:center=a+b", timeout=600)
     before, machines = world.playground.get_stack_parameters("etcd"), world.fingerprint_machines()
     second.desk.run_commands([GENERATE_COMMAND])
     assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(APPLY_COMMAND)

@@ -111,6 +111,7 @@ def make_recovery(
     )
     reply = to_dict({"Outlook": preview, "Replace": "etcd-3"})
     monkeypatch.setattr(operations, "send_recovery_request", lambda _: reply)
+    monkeypatch.setattr(operations, "fetch_health_report", lambda: parse_report({}))
     monkeypatch.setattr(operations, "describe_snapshot", lambda uri: uri)
     monkeypatch.setattr(operations, "copy_snapshot_for_restore", lambda uri: uri)
     monkeypatch.setattr(Recovery, "_stop_instances_that_cannot_take_part", stop)
