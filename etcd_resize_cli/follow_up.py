@@ -19,13 +19,16 @@ from etcd_resize_cli.errors import format_global_options
 OFFLINE_SUBCOMMANDS = {"help", "user-data"}
 _AWS_COMMAND_PATTERN = r"(?:cloudformation|ec2|freetier|iam|route53|s3|s3api|secretsmanager|ssm) [a-z]"
 """The words after ``aws`` in a command that calls a service."""
+_QUOTED_VALUE_PATTERN = r"""'\w+=(?:'"'"'|[^'])*'|(?:"\w+=|= ")(?:\\.|[^"\\\n])*\""""
+"""A parameter's value, as the command quotes it for a shell, a samconfig file or Terraform."""
 
 
 def add_global_options(text: str, arguments: Namespace, subcommands: Collection[str]) -> str:
     """Insert the user's global options into each ``etcd-resize`` and ``aws`` command of a message that lacks them.
 
     They go before the subcommand, so that an option which the message itself adds takes precedence. A command
-    in ``$(…)`` stays as it is, because it belongs to a script for another machine.
+    in ``$(…)`` stays as it is, because it belongs to a script for another machine. So does a command in the value of
+    a parameter, such as ``BaseUserData``.
     """
     names = "|".join(sorted({*subcommands} - OFFLINE_SUBCOMMANDS))
     text = _insert_options(text, "etcd-resize", rf"(?:{names})(?![\w-])", format_global_options(arguments))
@@ -37,8 +40,13 @@ def _insert_options(text: str, program: str, next_words: str, options: str) -> s
     if not options:
         return text
     ends_with_options = rf"(?:(?! && ).)* {re.escape(options)}(?:$| && )"
-    pattern = rf"(?<![\w/.-])(?<!\$\(){program} (?={next_words})(?!{ends_with_options})"
-    return re.sub(pattern, lambda match: f"{match[0]}{options} ", text, flags=re.MULTILINE)
+    command = rf"(?<![\w/.-])(?<!\$\(){program} (?={next_words})(?!{ends_with_options})"
+    return re.sub(
+        f"(?P<value>{_QUOTED_VALUE_PATTERN})|{command}",
+        lambda match: match["value"] or f"{match[0]}{options} ",
+        text,
+        flags=re.MULTILINE,
+    )
 
 
 @contextmanager

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 from argparse import Namespace
 
 import pytest
 
 from etcd_resize_cli.__main__ import build_parser, main
 from etcd_resize_cli.console import create_console
+from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.follow_up import add_global_options
+from etcd_resize_cli.samconfig.values import format_overrides
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 
 ARGUMENTS = Namespace(stack="prod", region="eu-west-1", profile="on call\\1")
@@ -35,6 +39,25 @@ def test_each_command_gets_the_options_once(message: str) -> None:
     expected = message.format(options=f"{OPTIONS} ", aws_options=f"{AWS_OPTIONS} ")
     assert add_global_options(plain, ARGUMENTS, names) == expected
     assert add_global_options(plain, Namespace(), names) == plain
+
+
+USER_DATA = "#!/bin/sh\necho \"it's\" 'here'; aws s3 cp s3://a/b /b\netcd-resize connect"
+
+
+@pytest.mark.parametrize(
+    "printed_value",
+    [
+        shlex.quote(f"BaseUserData={USER_DATA}"),
+        json.dumps(format_overrides({"ClusterSize": "3", "BaseUserData": USER_DATA})),
+        "\n".join(hcl.format_changed_arguments({}, {"BaseUserData": USER_DATA})),
+    ],
+    ids=["shell", "samconfig", "terraform"],
+)
+def test_command_in_the_value_of_a_parameter_stays_as_it_is(printed_value: str) -> None:
+    assert "aws s3 cp" in printed_value
+    message = f"{printed_value}\nThen run etcd-resize status"
+    completed = add_global_options(message, ARGUMENTS, build_parser().subcommand_names)
+    assert completed == f"{printed_value}\nThen run etcd-resize {OPTIONS} status"
 
 
 def test_another_stack_that_a_message_names_takes_precedence() -> None:
