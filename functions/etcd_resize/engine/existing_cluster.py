@@ -1,4 +1,7 @@
-"""Examine a running cluster before new members join it. ``planning.existing_cluster`` makes the decisions."""
+"""Examine a running cluster before new members join it.
+
+``planning.existing_cluster`` and ``planning.join_version`` make the decisions.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,7 @@ from etcd_resize.model.records import State
 from etcd_resize.planning import existing_cluster as decisions
 from etcd_resize.planning import join_version, v2_api
 from etcd_resize.planning.advertised_urls import select_remote_urls
+from etcd_resize.planning.new_members import VERSION_PARAMETERS
 
 PROBE_ATTEMPTS = 2
 """How often the ports are probed while no member reveals how clients log in, as during an election."""
@@ -79,6 +83,30 @@ def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> l
         dict(stack.settings.launch_settings), dict(stack.settings.etcd_options), tls=settings.tls
     )
     return [*map(str, (*obstacles, *decisions.find_join_warnings(settings, probes), unreadable))]
+
+
+def check_upgrade_keeps_login(stack: Stack, state: State, view: ClusterView) -> None:
+    """Raise Refused if an update of an adopted cluster selects etcd 3.5, which would reject the functions' tokens.
+
+    A learner issues no tokens, so the functions could not observe the first new member. An update that keeps the
+    selected etcd is never refused, and neither is one that finishes an upgrade.
+    """
+    settings, record = stack.settings, stack.stored_settings
+    if settings.endpoints or not settings.user or stack.can_log_in_by_certificate:
+        return
+    before, after = dict(record.previous_properties), dict(record.properties)
+    if all(before.get(name) == after[name] for name in VERSION_PARAMETERS):
+        return
+    if not releases.is_3_4(view.version) or any(
+        releases.is_newer_than_3_4(voter.health.version) for voter in view.voters
+    ):
+        return
+    new = _predict_new_etcd(stack, view.version)
+    text = join_version.describe_token_conflict(new, [view.version]) if new else ""
+    if text and stack.connect(state).asks_for_users():
+        raise Refused(
+            text, "disable authentication for the upgrade, see docs/guides/replacing.md#from-34-to-35"
+        )
 
 
 def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:

@@ -398,6 +398,9 @@ TOKEN_PROPAGATION_SECONDS = 0.2
 another member handled."""
 MAX_PAGE_BYTES = 4 * 1024**2
 """The most that is read of a member's HTTP response. The page of metrics has about 160 KB."""
+_EMPTY_USER_OPTIONS = b"\x1a\x00"
+"""The serialized field ``options`` of AuthUserAddRequest, which etcd3 does not define. Without the field, etcd 3.4.0
+to 3.4.3 store no password, and panic when the user logs in."""
 DUMMY_USER = User("nobody", "-")
 """A user that does not exist. etcd can reject its login only while the cluster has a quorum."""
 
@@ -625,6 +628,8 @@ class EtcdClient:
             responses = []
             for name, fields in calls:
                 request = getattr(etcdrpc, f"Auth{name.removeprefix('Auth')}Request")()
+                if name == "UserAdd":
+                    request.MergeFromString(_EMPTY_USER_OPTIONS)
                 response = getattr(stub, name)(ParseDict(dict(fields), request), CHANGE_TIMEOUT_SECONDS)
                 responses.append(MessageToDict(response))
             return responses

@@ -527,6 +527,7 @@ def _check_running_cluster(
         view = _run_preflight_check(
             stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
         )
+    existing_cluster.check_upgrade_keeps_login(stack, state, view)
     return view, [
         ownership.format_disowned_cluster_warning(stack, state, view),
         *existing_cluster.examine_existing_members(stack, state, view),

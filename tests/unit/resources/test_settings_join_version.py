@@ -103,6 +103,18 @@ def test_joined_stack_gets_warnings_and_can_leave() -> None:
     assert world.list_member_names() == [*EXISTING_MEMBERS]
 
 
+def test_upgrade_of_an_own_3_4_cluster_is_refused_only_while_authentication_is_enabled() -> None:
+    world = FakeStack()
+    world.secrets.texts = {"password": "secret"}
+    world.resize(1, EtcdVersion=PINNED_3_4, EtcdUser="root", EtcdPasswordSecret="password")
+    world.etcd.root = User("root", "secret")
+    world.send_settings_event(ClusterSize="2")
+    with pytest.raises(Refused, match="disable authentication for the upgrade"):
+        world.send_settings_event(EtcdVersion="3.5.36")
+    world.etcd.root = None
+    world.send_settings_event(EtcdVersion="3.5.36")
+
+
 def test_v2_clients_are_refused_with_an_option_that_keeps_the_others() -> None:
     world = prepare_join("3.5.16")
     world.etcd.serves_v2, world.etcd.v2_requests = True, 1
