@@ -14,6 +14,7 @@ from etcd3 import etcdrpc
 
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
+from etcd_resize.etcd.client import fetch_http_page
 from etcd_resize.model.membership import HEALTH_KEY
 from tests.support.etcd import ETCD_VERSION_PARAMS, read_cluster_view, require_etcd
 from tests.support.installers import (
@@ -180,3 +181,28 @@ def test_leaving_stack_removes_only_its_own_alarm_and_keys(prepare: Prepare) -> 
         assert [meta.key for _, meta in client.get_all()] == [b"/etcd-resize/theirs"]
     view = read_cluster_view(stack.old.endpoints)
     assert view.alarms == (f"NOSPACE on {view.members[0].label}",)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["3.4.23", "3.5.36"])
+def test_only_v2_requests_of_clients_prevent_a_join(prepare: Prepare, version: str) -> None:
+    stack = prepare(replace(PERCONA, version=version, options={"enable-v2": "true"}))
+    for _ in range(2):  # The second examination follows the v2 requests of the first one.
+        warnings = stack.send_settings_event("Create", EtcdVersion="3.5.36")["Warnings"]
+        assert "new members do not serve the v2 API" in warnings
+    assert fetch_http_page(stack.old.endpoints[0], "/v2/keys/", None)
+    assert stack.read_refusal().endswith("set EtcdOptions=enable-v2=true")
+    assert "v2" not in stack.send_settings_event("Create", EtcdOptions="enable-v2=true")["Warnings"]
+
+
+@pytest.mark.long
+def test_stack_with_3_5_can_leave_a_3_4_cluster_with_passwords(prepare: Prepare) -> None:
+    stack = prepare(replace(PERCONA, version="3.4.23"))
+    stack.etcd = require_etcd("3.5.16")
+    stack.resize(1, EtcdVersion="distribution")
+    stack.old.run_etcdctl("user", "add", f"root:{ROOT_PASSWORD}")
+    stack.old.run_etcdctl("user", "grant-role", "root", "root")
+    stack.old.run_etcdctl("auth", "enable")
+    assert "reject each other's tokens" in stack.send_settings_event(**LOGIN)["Warnings"]
+    stack.delete()
+    assert len(stack.old.run_etcdctl(f"--user=root:{ROOT_PASSWORD}", "member", "list").splitlines()) == 1
