@@ -15,7 +15,7 @@ import socket
 import ssl
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -460,6 +460,9 @@ class EtcdClient:
         probes = self._probe_endpoints_and_log_in_if_needed(
             dict.fromkeys((*self._seed_endpoints, *self._discovered_endpoints))
         )
+        if self._is_token_blocking_reads(probes):
+            self._discard_tokens()
+            probes = self._probe_endpoints_and_log_in_if_needed(probes)
         members = select_newest_member_list(probes)
         for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
             # A new member has started at this URL.
@@ -513,6 +516,8 @@ class EtcdClient:
                 for url, probe in probes.items()
                 if needs_login(get_probe_problem(probe), logged_in=logged_in)
             ]
+            if urls_needing_login:
+                self._keep_tokens_except_at(urls_needing_login)
             if urls_needing_login and (problem := self._try_log_in(self._user, urls_needing_login)):
                 probes |= {url: replace_probe_problem(probes[url], problem) for url in urls_needing_login}
             elif urls_needing_login:
@@ -528,16 +533,30 @@ class EtcdClient:
                         probes[url] = self._probe_endpoint(url)
         for probe in probes.values():
             if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
-                has_quorum = any(self._pool.map(self._has_quorum_and_auth_enabled, probes))
+                has_quorum = any(self._pool.map(self._try_detect_authentication, probes))
                 raise (LockedOut if has_quorum else Refused).from_problem(auth_problem)
         return probes
 
-    def _has_quorum_and_auth_enabled(self, url: str) -> bool:
-        """Return whether the member at ``url`` proves that the cluster has a quorum and requires authentication."""
+    def _is_token_blocking_reads(self, probes: Mapping[str, Probe | str]) -> bool:
+        """Return whether no member serves the client's token in time, although the cluster has a quorum.
+
+        etcd checks a token only after its log has reached the index in the token. A restore of etcd 3.4 resets the
+        index, so calls with an earlier token hang instead of failing.
+        """
+        problems = {url: get_probe_problem(probe) for url, probe in probes.items()}
+        if not (self._interceptor.token and all(problems.values())):
+            return False
+        hanging_urls = [url for url, problem in problems.items() if problem == TIMEOUT_PROBLEM]
+        return any(
+            result is not None for result in self._pool.map(self._try_detect_authentication, hanging_urls)
+        )
+
+    def _try_detect_authentication(self, url: str) -> bool | None:
+        """Return whether authentication is enabled, or None if the member does not tell, as without a quorum."""
         try:
             return self._get_connection(url).detect_authentication()
         except grpc.RpcError:
-            return False
+            return None
 
     def _probe_in_parallel(self, urls: Iterable[str]) -> dict[str, Probe | str]:
         url_list = list(urls)
@@ -597,6 +616,12 @@ class EtcdClient:
             else:
                 return ""
         return f"{user.name} cannot log in, which needs a quorum: {reason}"
+
+    def _keep_tokens_except_at(self, urls: Collection[str]) -> None:
+        """Let the next login replace the token only at ``urls``, because other members may reject the new token."""
+        for url, connection in self._connections.items():
+            interceptor = connection.interceptor
+            interceptor.token = "" if url in urls else interceptor.token or self._interceptor.token
 
     def _discard_tokens(self) -> None:
         self._interceptor.token = ""

@@ -216,6 +216,14 @@ def test_stopped_3_4_member_starts_again_and_gets_no_empty_password(cluster: Mix
 
 
 @pytest.mark.long
+def test_token_from_before_a_restore_of_3_4_is_replaced(cluster: MixedCluster) -> None:
+    client = cluster.start(DEBIAN_12, DEBIAN_12, ROOT)
+    # A restore resets the Raft index, so the index in an earlier token is one that the log has not reached.
+    client._interceptor.token = "earlier.1000000"  # noqa: S105 - This is no secret.
+    assert all(member.health.serving for member in client.observe_cluster().members)
+
+
+@pytest.mark.long
 def test_user_can_be_added_while_a_newer_member_is_down(cluster: MixedCluster) -> None:
     client = cluster.start(DEBIAN_13, DEBIAN_13, None)
     cluster.processes[0].kill()

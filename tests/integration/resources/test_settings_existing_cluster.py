@@ -188,7 +188,7 @@ def test_leaving_stack_removes_only_its_own_alarm_and_keys(prepare: Prepare) -> 
 def test_only_v2_requests_of_clients_prevent_a_join(prepare: Prepare, version: str) -> None:
     stack = prepare(replace(PERCONA, version=version, options={"enable-v2": "true"}))
     for _ in range(2):  # The second examination follows the v2 requests of the first one.
-        warnings = stack.send_settings_event("Create", EtcdVersion="3.5.36")["Warnings"]
+        warnings = stack.send_settings_event("Create", EtcdVersion="distribution")["Warnings"]
         assert "new members do not serve the v2 API" in warnings
     assert fetch_http_page(stack.old.endpoints[0], "/v2/keys/", None)
     assert stack.read_refusal().endswith("set EtcdOptions=enable-v2=true")
