@@ -174,10 +174,15 @@ def _predict_new_etcd(stack: Stack, cluster_version: str) -> join_version.NewEtc
         source = choose_etcd_source(settings, cluster_version)
     except InvalidRequest:
         return None
-    version = source.version
-    if not (source.release or source.image) and RENDERERS[settings.dialect].install_method == "archive":
+    version, install_method = source.version, RENDERERS[settings.dialect].install_method
+    if not (source.release or source.image) and install_method == "archive":
         version = releases.find_debian_package_version(stack.stored_settings.image_name)
-    return join_version.NewEtcd(version, bool(settings.version.name or settings.release or settings.image))
+    has_mirror = bool(settings.release or settings.image)
+    return join_version.NewEtcd(
+        version,
+        is_requested=has_mirror or bool(settings.version.name),
+        can_pin_version=bool(install_method) and not has_mirror,
+    )
 
 
 def _find_version_obstacle(

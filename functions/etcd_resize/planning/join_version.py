@@ -22,6 +22,8 @@ class NewEtcd:
     """The version, or empty if only a running instance can tell it."""
     is_requested: bool
     """Whether the user has chosen it with EtcdVersion, EtcdRelease or EtcdImage."""
+    can_pin_version: bool
+    """Whether a release in EtcdVersion would take its place."""
 
 
 def describe_unrequested_change(new: NewEtcd, cluster_version: str) -> str:
@@ -45,11 +47,16 @@ def describe_token_conflict(new: NewEtcd, versions: Collection[str]) -> str:
     The name of a token contains a Raft index, which etcd 3.4 and 3.5 compute differently.
     """
     all_versions = {new.version, *versions}
-    if not (any(map(releases.is_3_4, all_versions)) and any(map(releases.is_newer_than_3_4, all_versions))):
+    if not any(map(releases.is_3_4, all_versions)):
         return ""
+    cause = "authentication is enabled, and members of etcd 3.4 and 3.5 reject each other's tokens"
+    if any(map(releases.is_newer_than_3_4, all_versions)):
+        return f"{cause}, so clients that log in with a password would fail"
+    # If only the user's image can provide etcd, a refusal would leave no way to join.
     return (
-        "authentication is enabled, and members of etcd 3.4 and 3.5 reject each other's tokens, so clients that log"
-        " in with a password would fail"
+        f"{cause}, but the version of new members is unknown"
+        if new.can_pin_version and not new.version
+        else ""
     )
 
 

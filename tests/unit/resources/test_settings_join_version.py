@@ -82,9 +82,12 @@ def test_image_with_its_own_etcd_needs_an_explicit_version() -> None:
     world.send_settings_event("Create", EtcdVersion="distribution")
 
 
-@pytest.mark.parametrize("requested", ["", "distribution", "3.5.36"])
-def test_3_4_and_3_5_with_passwords_are_refused(requested: str) -> None:
-    world = prepare_join("3.4.23", has_passwords=True)
+@pytest.mark.parametrize(
+    ("requested", "image"),
+    [("", DEBIAN_13), ("distribution", DEBIAN_13), ("distribution", "hardened"), ("3.5.36", DEBIAN_13)],
+)
+def test_3_4_and_3_5_with_passwords_are_refused(requested: str, image: str) -> None:
+    world = prepare_join("3.4.23", image, has_passwords=True)
     refusal = read_refusal(world, EtcdVersion=requested)
     assert re.search(f"reject each other's tokens.*: set EtcdVersion={PINNED_3_4}$", refusal)
     world.send_settings_event("Create", EtcdVersion=PINNED_3_4)
