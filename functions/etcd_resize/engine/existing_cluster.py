@@ -160,6 +160,12 @@ def _find_obstacles(
 
 
 def _find_name_conflict(settings: Settings, members: Sequence[Member]) -> Problem | None:
+    """Return a problem if the name of one of the stack's members is taken.
+
+    Only template.yaml sets replacement markers. Other templates choose their own names, which are checked later.
+    """
+    if not settings.replacement_parameters:
+        return None
     names = [f"{settings.cluster}-{number}" for number in range(1, settings.size + 1)]
     return decisions.find_name_conflict(names, members)
 

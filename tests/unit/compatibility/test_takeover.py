@@ -138,7 +138,8 @@ def test_joining_stack_does_not_take_over_members_of_other_stack(*, since_0_2: b
     }
     world.bucket.legacy_records = {**cluster, "stack_id": other if since_0_2 else ""}, records
     endpoint = world.etcd.members[0].client_urls[0]
-    world.send_settings_event(action="Create", ExistingEndpoints=endpoint)
+    # Only a template of the user, which has no replacement markers, can give its member another name.
+    world.send_settings_event(action="Create", ExistingEndpoints=endpoint, Replacements="")
     assert world.bucket.states[events.STATE_PREFIX][0].members == ()
     more = world.launch_member("more")
     world.send_cluster_event([more], "create", "Create")

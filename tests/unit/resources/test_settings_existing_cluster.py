@@ -79,7 +79,7 @@ def test_refusal_of_a_name_from_etc_hosts_names_dns() -> None:
 def test_taken_member_name_is_refused_before_an_instance_is_launched() -> None:
     world = FakeStack(existing={"pg1": "10.9.0.1", "etcd-2": "10.9.0.2", "pg3": "10.9.0.3"})
     with pytest.raises(Refused, match="already has the name etcd-2: choose another ClusterName"):
-        world.send_settings_event("Create", ClusterSize="2")
+        world.send_settings_event("Create", ClusterSize="2", Replacements=" ".join(["blue"] * 8))
     world.send_settings_event("Create", ClusterSize="1")
     world.create_cluster(1)
     with pytest.raises(Refused, match="already has the name etcd-2: remove that member"):
