@@ -221,10 +221,10 @@ def redeploy_and_recover(file: Mapping[str, str], actions: Sequence[str]) -> lis
     first, *_ = world.member_entries
     world.replace_members(1)
     assert first not in world.member_entries
-    if any(member.name in OLD_MEMBERS for member in world.etcd.members):
-        adopt(world)  # A stack that has only joined a cluster never restores it.
-    assert not world.parameters["ExistingEndpoints"]
-    restore(world)
+    # A stack that has only joined a cluster never restores it.
+    if not any(member.name in OLD_MEMBERS for member in world.etcd.members):
+        assert not world.parameters["ExistingEndpoints"]
+        restore(world)
     return sorted(corrections)
 
 
