@@ -17,6 +17,7 @@ from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World
+from playground.machines import archives, images
 from tests.support.cluster_keys import put_key, read_test_keys
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
@@ -102,7 +103,13 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "snaps")
-    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(playground.default_etcd_version))
+    # The check runs on this host, and reads the bucket's copy of etcd only if the members have its architecture.
+    world.resize(
+        1,
+        EtcdVersion=playground.format_etcd_version_parameter(playground.default_etcd_version),
+        ImageId=images.TRIXIE.get_ssm_parameter_name(archives.ARCHITECTURE),
+        InstanceType={"amd64": "t3.small", "arm64": "t4g.small"}[archives.ARCHITECTURE],
+    )
     put_key(world, b"k-before")
     desk = DocShell(world, tmp_path / "desk")
     bucket, _, key = desk.run_commands([TAKE_SNAPSHOT_COMMAND]).strip().rpartition("s3://")[2].partition("/")
