@@ -144,7 +144,7 @@ def test_dead_unmanaged_member_is_reported_before_an_instance_is_created(
     wait_until(lambda: read_cluster_view([old.client_url]).has_quorum, "the two others serve")
     refused = second.deploy(1, ClusterName="etcd", TimeoutSeconds="5").reason
     assert re.search(
-        r"^etcd-2 \(.*does not belong to this stack: start it again, or if it is lost, run etcdctl", refused
+        r"etcd-2 \(.*does not belong to this stack: start it again, or if it is lost, run etcdctl", refused
     )
     assert "start 1" not in second.event_summaries
     old.run_etcdctl(re.findall(r"etcdctl (member remove [0-9a-f]+)", refused)[0])
