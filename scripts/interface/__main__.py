@@ -38,10 +38,15 @@ def find_backward_incompatible_changes(
     """Yield each change to the public interface that makes this checkout incompatible with earlier releases.
 
     These are names that are missing or have a new condition, values that are now rejected, and newly required
-    parameters or fields.
+    parameters or fields. The fields of a new nested record may be required, because no release has stored one.
     """
     present = extract_interface_names(checkout_files)
     promised_paths = {name.split()[1] for name in promises}
+    new_records = tuple(
+        f"required {name.removeprefix('stored ').partition(':')[0]}."
+        for name in present.keys() - promises.keys()
+        if name.startswith("stored ")
+    )
     for name, conditions in promises.items():
         kind, path, value = name.split(" ", 2)
         if kind == "value":
@@ -56,7 +61,11 @@ def find_backward_incompatible_changes(
         elif kind != "required" and not (name in present and present[name] <= conditions):
             yield name
     for name in present.keys() - promises.keys():
-        if name.startswith("required ") and name.split()[1] in promised_paths:
+        if (
+            name.startswith("required ")
+            and name.split()[1] in promised_paths
+            and not name.startswith(new_records)
+        ):
             yield name
 
 
