@@ -62,7 +62,13 @@ def test_run_in_which_the_leader_leaves_succeeds_and_is_reported(run: DemoHarnes
     result = run(1, 2, 1, leader_leaves=True)
     assert (result["ok"], result["problems"]) == (True, [])
     assert run.cloud.deployed == [
-        {"VpcId": "vpc-1", "Tls": "off", "CloudWatchMetrics": "all", "ClusterSize": "1"},
+        {
+            "VpcId": "vpc-1",
+            "Tls": "off",
+            "CloudWatchMetrics": "all",
+            "StabilizationSeconds": "0",
+            "ClusterSize": "1",
+        },
         {"ClusterSize": "2"},
         {"ClusterSize": "1"},
     ]
