@@ -89,12 +89,8 @@ class RepairWorkflow:
             return RepairOutcome(None, self._has_acted)
         if find_dead_end(situation := operations.observe_cluster()):
             return RepairOutcome(situation, self._has_acted)
-        self._confirm_and_perform(
-            [
-                *self._plan_cluster_repairs(situation),
-                *operations.plan_certificate_renewal_retry(),
-            ]
-        )
+        confirmed_repairs = self._plan_cluster_repairs(situation)
+        self._confirm_and_perform([*confirmed_repairs, *operations.plan_certificate_renewal_retry()])
         health = operations.fetch_health_report()
         if is_recovering := _needs_recovery(health):
             recovery = Recovery(operations, leases=self._leases, give_up=self._give_up, abandon=self._abandon)
@@ -111,6 +107,11 @@ class RepairWorkflow:
         situation = operations.observe_cluster()
         if is_recovering and (repairs := self._plan_cluster_repairs(situation)):
             self._confirm_and_perform(repairs)
+            confirmed_repairs, situation = repairs, operations.observe_cluster()
+        if confirmed_repairs and situation.dns_changes.obsolete:
+            # The confirmation to remove a member also covers the DNS records that the member leaves behind.
+            with show_progress(operations.console, "delete the DNS records of the removed members"):
+                self._correct_dns_records()
             situation = operations.observe_cluster()
         return RepairOutcome(situation, self._has_acted or has_recreated_image_parameter or is_recovering)
 
@@ -173,9 +174,8 @@ class RepairWorkflow:
         for fix in filter(None, (damage.fix for damage in inventory.damages)):
             try:
                 fix()
-            except (
-                ClientError
-            ) as error:  # A failed repair of the KMS key must not delay the recovery of the quorum.
+            except ClientError as error:
+                # A failed repair of the KMS key must not delay the recovery of the quorum.
                 denials.dismiss(error)
                 self._operations.console.print(str(error))
         if not all(resource.is_member_stack for resource in inventory.missing):
