@@ -110,7 +110,7 @@ def describe_problems(changes: RecordChanges) -> Iterator[Problem]:
     if changes.obsolete:
         records = [record for record in changes.obsolete if record["Type"] == "A"] or changes.obsolete
         text = f"DNS records lead to members that have left ({_format_records(records)})"
-        yield Problem("missing", text, "delete them", REPAIR_COMMAND)
+        yield Problem("obsolete-dns", text, "delete them", REPAIR_COMMAND)
 
 
 def _format_records(records: Iterable[DnsRecord]) -> str:

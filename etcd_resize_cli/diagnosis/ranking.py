@@ -72,7 +72,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from network.check_cluster_rules(situation)
     if has_report:
         yield from _check_availability(situation)
-    yield from map(Finding.from_problem, situation.resource_problems)
+    resource_findings = [*map(Finding.from_problem, situation.resource_problems)]
+    yield from (finding for finding in resource_findings if finding.kind != "obsolete-dns")
     # A rule for clients may have been deleted on purpose, so it must not hide the command that repairs the cluster.
     if situation.is_healthy:
         yield from network.check_client_rules(situation)
@@ -94,6 +95,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
     yield from members.check_join_obstacles(situation)
     yield from members.check_members_to_replace(situation)
+    # A replacement deletes these records, too, and the operator's policy may not allow repair to delete them.
+    yield from (finding for finding in resource_findings if finding.kind == "obsolete-dns")
     if not situation.is_healthy:
         yield from network.check_client_rules(situation)
     yield from members.check_slow_members(situation)

@@ -167,6 +167,14 @@ def test_all_removed_members_are_replaced_by_one_command() -> None:
     )
 
 
+def test_dns_records_of_removed_members_do_not_delay_their_replacement() -> None:
+    obsolete = [Problem("obsolete-dns", "any text", "delete them", "etcd-resize repair")]
+    removed = build_health_report(build_member(2), problems=build_problems("stray", "etcd-1", "etcd-3"))
+    assert get_recommended_command(removed, resource_problems=obsolete) == "etcd-resize replace etcd-1 etcd-3"
+    complete = build_health_report(*map(build_member, (1, 2, 3)), state="healthy")
+    assert get_recommended_command(complete, resource_problems=obsolete) == "etcd-resize repair"
+
+
 UNMANAGED_MEMBER = {**UNREACHABLE, "id": "9", "name": "", "endpoint": "https://10.0.0.9:2380"}
 
 
