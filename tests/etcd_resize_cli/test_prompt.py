@@ -44,7 +44,8 @@ class Case(NamedTuple):
 CASES = {
     "no": Case("foreground", b" No \n", LONG_WAIT_SECONDS, "cancelled"),
     "no after a typo": Case("foreground", b"\nmo\nn\n", LONG_WAIT_SECONDS, "cancelled"),
-    "ctrl-c": Case("foreground", b"\x03", LONG_WAIT_SECONDS, "cancelled"),
+    # If the signal arrives just before select() blocks, Python handles it only when the wait ends.
+    "ctrl-c": Case("foreground", b"\x03", 20.0, "cancelled"),
     "no on another terminal": Case("other-terminal", b"no\n", LONG_WAIT_SECONDS, "cancelled"),
     "yes": Case("foreground", b"yes\n", LONG_WAIT_SECONDS, "continued"),
     "silence": Case("foreground", b"", 0.1, "continued"),
