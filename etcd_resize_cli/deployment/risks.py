@@ -31,10 +31,10 @@ def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
 def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
     """Yield a description if ``version`` belongs to a newer minor version of etcd than the stack runs."""
     running, target = map(
-        releases.parse_version, (stack.outputs.get("EtcdVersion", ""), version.strip().lower())
+        releases.parse_minor_version, (stack.outputs.get("EtcdVersion", ""), version.strip().lower())
     )
-    if running and target and target[:2] > running[:2]:
-        old, new = (f"{major}.{minor}" for major, minor, *_ in (running, target))
+    if running and target and target > running:
+        old, new = (f"{major}.{minor}" for major, minor in (running, target))
         yield (
             f"{stack.name} moves from etcd {old} to {new}. Once all members run a newer minor version, the stack"
             f" cannot return to {old}."

@@ -25,7 +25,14 @@ from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 from etcd_resize.errors import InvalidRequest, quote_value
-from etcd_resize.model.membership import ClusterView, Member, build_client_url, format_hex_id
+from etcd_resize.model.membership import (
+    ClusterView,
+    Member,
+    build_client_url,
+    format_hex_id,
+    is_ip_address,
+    parse_host,
+)
 from etcd_resize.model.records import State
 
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
@@ -43,7 +50,6 @@ _S3_DNS_SUFFIXES = {
 }
 """The DNS suffix of S3's hosts in each partition, from botocore's ``endpoints.json``."""
 _LOOPBACK_HOST_PATTERN = re.compile(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?")
-_ADDRESS_URL_PATTERN = re.compile(r"https?://([0-9.]+|\[[^]]+\])(:|/|$)")
 _quote_event_field = partial(quote_value, limit=80)
 _GLOBAL_REGION = "us-east-1"
 """The only region whose buckets can also be reached at a host name without the region."""
@@ -331,7 +337,7 @@ def format_address_warning(endpoints: str, remedy: str) -> str:
 
     Without a ``remedy``, the addresses are those of members that do not belong to the stack.
     """
-    if not any(_ADDRESS_URL_PATTERN.match(url) for url in endpoints.split(",")):
+    if not any(is_ip_address(parse_host(url)) for url in endpoints.split(",")):
         return ""
     remedy = remedy or "They belong to members outside this stack"
     return f"ClientEndpoints has IP addresses, which change whenever a member is replaced. {remedy}"
