@@ -32,7 +32,7 @@ from bench.snapshot_check import TRANSACTION_KEYS, write_keys
 from etcd_resize.model.membership import Identity, build_client_url
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.specs import MemberSpec
-from etcd_resize.planning.prefix_restore import compute_range_end
+from etcd_resize.planning.recovery.prefix_restore import compute_range_end
 from playground.host import tools
 from playground.host.threads import StoppableThread
 from playground.host.waiting import wait_until

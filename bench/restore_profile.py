@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from etcd_resize.planning.recovery_phases import PrepareData, StopMembers, TakeFinalSnapshot
+from etcd_resize.planning.recovery.phases import PrepareData, StopMembers, TakeFinalSnapshot
 
 STEPS = (
     "start the command, and copy the snapshot inside S3",

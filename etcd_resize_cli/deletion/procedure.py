@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.report import HealthReport
-from etcd_resize.planning.assessment import assess_cluster
+from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher

@@ -15,11 +15,11 @@ from etcd_resize.model.report import (
     HEALTHY,
     HealthReport,
 )
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.dns import RecordChanges
+from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
-from etcd_resize.planning.dns import RecordChanges
-from etcd_resize.planning.slowness import assess_slowness
+from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize_cli.cloud import dns_records, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.snapshots import list_snapshots

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_resize.planning.assessment import AssessedMember, Role, join_names
+from etcd_resize.planning.health.assessment import AssessedMember, Role, join_names
 from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import has_quota_headroom

@@ -14,12 +14,12 @@ from etcd_resize.model.report import (
     HEALTHY,
     HealthReport,
 )
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.dns import RecordChanges
+from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
-from etcd_resize.planning.dns import RecordChanges
-from etcd_resize.planning.slowness import Slowness, assess_slowness
+from etcd_resize.planning.health.slowness import Slowness, assess_slowness
 from etcd_resize_cli.cloud.security_rules import Rule
 
 TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}

@@ -15,7 +15,7 @@ from etcd_resize.model.report import (
     HealthReport,
     ReportedMember,
 )
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
 )

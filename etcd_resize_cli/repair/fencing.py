@@ -9,7 +9,7 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import format_tags
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.planning.fencing import ABANDONED_TAG
+from etcd_resize.planning.recovery.fencing import ABANDONED_TAG
 from etcd_resize_cli.cloud import denials, instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS

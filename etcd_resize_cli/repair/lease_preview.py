@@ -12,7 +12,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd import bolt
 from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.planning.snapshot_edit import read_and_plan_snapshot_edit
+from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.repair import client_advice, confirmation

@@ -15,7 +15,7 @@ from rich.console import Console
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.serialization import from_dict, parse_json_object
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )

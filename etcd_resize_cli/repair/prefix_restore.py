@@ -27,7 +27,7 @@ from etcd_resize.model.prefix_restore import (
     format_run_folder,
 )
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning.prefix_restore import check_prefix, format_key
+from etcd_resize.planning.recovery.prefix_restore import check_prefix, format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.account import Account

@@ -26,16 +26,16 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, UNREACHABLE
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Quorum,
 )
-from etcd_resize.planning.fencing import (
+from etcd_resize.planning.recovery.fencing import (
     check_recovery_can_leave_running,
     compute_min_voter_count,
     list_instances_to_fence,
 )
-from etcd_resize.planning.recovery import SurvivingMembers, mark_unknown_if_unwritable
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
+from etcd_resize.planning.recovery.sources import (
     check_unknown_data_is_given_up,
     find_members_with_unknown_data,
     indicates_damaged_data,

@@ -7,11 +7,11 @@ from collections.abc import Collection
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.specs import UNREACHABLE
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
 )
-from etcd_resize.planning.recovery_sources import get_last_effective_recovery, is_unable_to_start
+from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
 from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
 

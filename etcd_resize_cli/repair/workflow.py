@@ -22,7 +22,7 @@ from etcd_resize.model.recovery_preview import LEASES_AUTO
 from etcd_resize.model.report import (
     HealthReport,
 )
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
     join_names,

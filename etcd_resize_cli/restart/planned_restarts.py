@@ -10,7 +10,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.errors import MalformedRecord
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, PlannedRestarts
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
-from etcd_resize.planning.trends import add_planned_restarts
+from etcd_resize.planning.health.trends import add_planned_restarts
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from etcd_resize.model.report import HealthReport
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Quorum,
     assess_cluster,

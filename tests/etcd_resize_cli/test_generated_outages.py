@@ -26,7 +26,7 @@ from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
-from etcd_resize.planning.assessment import Quorum
+from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems

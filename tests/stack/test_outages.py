@@ -17,7 +17,7 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.etcd.client import create_client
-from etcd_resize.planning.evidence import SLOW_FSYNCS_FOR_WARNING
+from etcd_resize.planning.health.evidence import SLOW_FSYNCS_FOR_WARNING
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.tools import ROOT

@@ -17,8 +17,8 @@ from etcd_resize.etcd.client import create_client
 from etcd_resize.model.records import State
 from etcd_resize.model.serialization import from_dict, to_json
 from etcd_resize.planning.dns import PROPAGATION_SECONDS
-from etcd_resize.planning.recovery import SurvivingMembers
-from etcd_resize.planning.recovery_phases import Observation, enter_stopping
+from etcd_resize.planning.recovery.phases import Observation, enter_stopping
+from etcd_resize.planning.recovery.plans import SurvivingMembers
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until

@@ -17,8 +17,8 @@ from etcd_resize.model.membership import Identity, User
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary
 from etcd_resize.model.specs import MemberSpec
-from etcd_resize.planning import patroni
-from etcd_resize.planning.snapshot_edit import SnapshotEdit, read_and_plan_snapshot_edit
+from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.snapshot_edit import SnapshotEdit, read_and_plan_snapshot_edit
 from playground.host.waiting import wait_until
 from tests.support.containers import is_member_healthy
 from tests.support.etcd import EtcdProcess, build_etcd_environment

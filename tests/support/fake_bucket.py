@@ -25,7 +25,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.snapshot_edit import plan_snapshot_edit
+from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 
 
 @dataclass

@@ -28,7 +28,7 @@ from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVE
 from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import TERMINATED, UNKNOWN, InstanceStatus
-from etcd_resize.planning.recovery import parse_snapshot_time
+from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE

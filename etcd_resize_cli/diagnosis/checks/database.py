@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from etcd_resize.model.report import HealthReport, ReportedMember
 from etcd_resize.model.specs import ETCD_DEFAULTS, MAX_QUOTA_BYTES
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     Condition,
 )
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION

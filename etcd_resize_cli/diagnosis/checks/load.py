@@ -1,4 +1,4 @@
-"""Check for trouble that the load of the clients causes. ``planning.slowness`` finds the members that lack CPU time."""
+"""Check for trouble that the load of the clients causes. ``planning.health.slowness`` finds the members that lack CPU time."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import ProblemKind
-from etcd_resize.planning.evidence import MIB, OPEN_FILES_REMEDY
-from etcd_resize.planning.load import is_filled_by_history
+from etcd_resize.planning.health.evidence import MIB, OPEN_FILES_REMEDY
+from etcd_resize.planning.health.load import is_filled_by_history
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import COMPACT, Replace, Restart, format_actions
 from etcd_resize_cli.diagnosis.findings import Finding, Severity

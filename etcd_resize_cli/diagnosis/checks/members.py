@@ -8,14 +8,14 @@ from dataclasses import replace
 
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import compute_quorum_size
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,
     Role,
     join_names,
 )
+from etcd_resize.planning.health.slowness import describe_slowness
 from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
-from etcd_resize.planning.slowness import describe_slowness
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,

@@ -8,16 +8,16 @@ from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.specs import TERMINATED
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,
     Quorum,
     can_form_quorum,
     join_names,
 )
-from etcd_resize.planning.recovery_sources import may_indicate_damaged_data
+from etcd_resize.planning.health.slowness import describe_slowness
+from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
 from etcd_resize.planning.safety import ACCESS_REMEDY
-from etcd_resize.planning.slowness import describe_slowness
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
 )

@@ -26,7 +26,7 @@ from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.snapshot_edit import (
+from etcd_resize.planning.recovery.snapshot_edit import (
     SnapshotEdit,
     read_and_plan_snapshot_edit,
     read_patroni_clusters,

@@ -14,7 +14,7 @@ from etcd_resize.errors import Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Defragment, MoveLeader, Plan
-from etcd_resize.planning.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
+from etcd_resize.planning.health.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
 from etcd_resize.planning.rules import wait_until_safe
 
 

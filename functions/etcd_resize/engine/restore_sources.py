@@ -16,7 +16,7 @@ from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.recovery import (
+from etcd_resize.planning.recovery.plans import (
     parse_snapshot_time,
     rank_recovery_sources,
     select_candidate_snapshots,

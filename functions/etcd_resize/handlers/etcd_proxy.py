@@ -44,9 +44,9 @@ from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.assessment import assess_view
-from etcd_resize.planning.links import SILENCE_SECONDS, mark_silent_peers
-from etcd_resize.planning.load import STARVED_DELAY_SECONDS
+from etcd_resize.planning.health.assessment import assess_view
+from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers
+from etcd_resize.planning.health.load import STARVED_DELAY_SECONDS
 from etcd_resize.planning.rules import can_drain_member
 from etcd_resize.planning.safety import (
     judge_promotion,

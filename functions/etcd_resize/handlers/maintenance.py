@@ -24,7 +24,7 @@ from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
 from etcd_resize.planning import housekeeping
-from etcd_resize.planning.recovery_sources import check_is_current_cluster
+from etcd_resize.planning.recovery.sources import check_is_current_cluster
 
 logger = logging.getLogger(__name__)
 

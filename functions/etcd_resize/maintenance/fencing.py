@@ -1,6 +1,6 @@
 """Stop and keep track of the instances of an old cluster that a recovery had to leave running.
 
-The health function tries to stop them every minute, and ``planning.fencing`` selects the instances.
+The health function tries to stop them every minute, and ``planning.recovery.fencing`` selects the instances.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import TERMINATED
-from etcd_resize.planning.fencing import list_instances_to_fence
+from etcd_resize.planning.recovery.fencing import list_instances_to_fence
 
 logger = logging.getLogger(__name__)
 

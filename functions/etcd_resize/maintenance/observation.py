@@ -13,14 +13,14 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
-from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
-from etcd_resize.planning.links import (
+from etcd_resize.planning.health.links import (
     add_agent_reports,
     build_links_from_metrics,
     build_peer_links,
     map_metrics_to_hosts,
 )
-from etcd_resize.planning.trends import select_recent_restarts, update_history
+from etcd_resize.planning.health.trends import select_recent_restarts, update_history
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 
 logger = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from typing import Protocol
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.key_values import decode_key, encode_key
-from etcd_resize.planning import patroni
-from etcd_resize.planning.leases import format_printable
-from etcd_resize.planning.prefix_restore import compute_range_end, find_patroni_prefixes
+from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.leases import format_printable
+from etcd_resize.planning.recovery.prefix_restore import compute_range_end, find_patroni_prefixes
 
 MAX_DELETIONS = 10
 """The number of pause records that one health check deletes, so that slow writes cannot make it time out."""

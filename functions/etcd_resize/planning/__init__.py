@@ -3,13 +3,9 @@
 - ``resize``: reconcile the cluster's members with the desired members.
 - ``replacement``: decide when the stack replaces members automatically.
 - ``housekeeping``: plan snapshots, defragmentation and CA rotation.
-- ``recovery``: stop the members for a recovery, and choose the newest data.
-- ``recovery_phases``: decide the next step of a recovery, and compute the stored state of each phase.
-- ``recovery_sources``: decide whose data is usable, lost or unknown.
-- ``leases``: decide which leases a restore revokes.
-- ``patroni``: recognize Patroni clusters, and pause them in restored data.
-- ``snapshot_edit``: combine these two into the changes that a recovery makes in its data.
-- ``prefix_restore``: decide which keys the restore of a prefix writes.
+- ``health``: judge the health of the cluster and its members.
+- ``safety``: decide whether a member may be stopped, removed, promoted or given the leadership.
+- ``recovery``: plan repairs and restores.
 - ``clients``: decide which client certificates to issue and revoke.
 - ``check_memory``: size the memory of the snapshot check.
 - ``vpc``: plan DNS records and the S3 endpoint.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.planning.assessment import AssessedMember, Assessment, Quorum, Role, join_names
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
 
 

@@ -26,8 +26,8 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
 from etcd_resize.model.specs import ImageDescription
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
-from etcd_resize.planning.assessment import Quorum, assess_view
-from etcd_resize.planning.links import NETWORK_REMEDY
+from etcd_resize.planning.health.assessment import Quorum, assess_view
+from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.safety import (
     Risk,
     Verdict,

@@ -15,7 +15,7 @@ from enum import IntEnum, auto
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.membership import CLIENT_PORT, compute_quorum_size
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.planning.assessment import (
+from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,
     Condition,
@@ -25,7 +25,7 @@ from etcd_resize.planning.assessment import (
     count_votes,
     join_names,
 )
-from etcd_resize.planning.links import NETWORK_REMEDY
+from etcd_resize.planning.health.links import NETWORK_REMEDY
 
 MIN_FAULT_TOLERANT_VOTERS = 3
 ACCESS_REMEDY = (

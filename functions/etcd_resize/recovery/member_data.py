@@ -21,8 +21,8 @@ from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import InstanceStatus, UploadResult
-from etcd_resize.planning import patroni
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.sources import (
     find_current_members,
     is_current_cluster,
     may_have_hidden_quorum,

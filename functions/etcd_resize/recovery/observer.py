@@ -14,14 +14,14 @@ from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import READY
-from etcd_resize.planning.recovery import (
+from etcd_resize.planning.recovery.phases import Observation
+from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,
     find_running_members,
     find_too_old_to_stop_error,
     mark_unknown_if_unwritable,
 )
-from etcd_resize.planning.recovery_phases import Observation
-from etcd_resize.planning.recovery_sources import is_current_cluster
+from etcd_resize.planning.recovery.sources import is_current_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 
 logger = logging.getLogger(__name__)

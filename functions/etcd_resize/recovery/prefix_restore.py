@@ -54,8 +54,8 @@ from etcd_resize.model.prefix_restore import (
 from etcd_resize.model.records import State
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import ETCD_OPTIONS
-from etcd_resize.planning import prefix_restore as decisions
-from etcd_resize.planning.patroni import is_patroni_marker_key
+from etcd_resize.planning.recovery import prefix_restore as decisions
+from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 from etcd_resize.recovery.snapshot_index import SnapshotIndex, download_and_index_snapshot
 

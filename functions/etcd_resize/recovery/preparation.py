@@ -20,10 +20,10 @@ from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.patroni import get_demotion_wait
-from etcd_resize.planning.recovery import SurvivingMembers
-from etcd_resize.planning.recovery_phases import PreparedData
-from etcd_resize.planning.recovery_sources import find_abandoned_members, find_members_with_data
+from etcd_resize.planning.recovery.patroni import get_demotion_wait
+from etcd_resize.planning.recovery.phases import PreparedData
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.sources import find_abandoned_members, find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
 
 logger = logging.getLogger(__name__)

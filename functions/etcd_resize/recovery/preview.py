@@ -15,14 +15,14 @@ from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.leases import format_printable
-from etcd_resize.planning.recovery import find_running_members, has_quorum_without_unreachable
-from etcd_resize.planning.recovery_phases import (
+from etcd_resize.planning.recovery.leases import format_printable
+from etcd_resize.planning.recovery.phases import (
     Observation,
     is_current_cluster_working,
     should_resume_old_cluster,
 )
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery.plans import find_running_members, has_quorum_without_unreachable
+from etcd_resize.planning.recovery.sources import (
     check_some_disk_has_room,
     find_intact_majority_error,
     find_members_with_data,

@@ -9,7 +9,7 @@ All members are stopped first, so that there are never two clusters. One member 
 first member of a new stack, and the others join it as in a resize. The command then updates the stack to replace
 the members that did not join. If no instance is left, all members are replaced, and start from the snapshot.
 
-``planning.recovery_phases`` decides each step, and this module applies it. The phase is stored before the commands
+``planning.recovery.phases`` decides each step, and this module applies it. The phase is stored before the commands
 that belong to it are sent, so ``repair`` can continue after any interruption.
 """
 
@@ -44,11 +44,11 @@ from etcd_resize.model.records import IDLE, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning import recovery_phases as phases
-from etcd_resize.planning.fencing import find_instances_to_leave_running
-from etcd_resize.planning.recovery import SurvivingMembers, plan_stop_members
-from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery import phases
+from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
+from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
+from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
+from etcd_resize.planning.recovery.sources import (
     indicates_damaged_data,
     indicates_host_problem,
     may_indicate_damaged_data,

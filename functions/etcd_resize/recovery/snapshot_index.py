@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
-from etcd_resize.planning.prefix_restore import find_patroni_prefixes, list_boundary_patroni_markers
+from etcd_resize.planning.recovery.prefix_restore import find_patroni_prefixes, list_boundary_patroni_markers
 
 MAX_INDEX_BYTES = 220 * 1024**2
 """The memory that the index may use. This is enough for about a million keys, and fits into the function's 512 MB."""

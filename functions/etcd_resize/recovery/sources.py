@@ -16,9 +16,9 @@ from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import InstanceStatus, RestoreSnapshot
-from etcd_resize.planning.recovery import SurvivingMembers
-from etcd_resize.planning.recovery_phases import PreparedData
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery.phases import PreparedData
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.sources import (
     check_unknown_data_is_given_up,
     describe_unreadable_database,
     find_abandoned_members,

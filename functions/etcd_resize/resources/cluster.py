@@ -38,8 +38,8 @@ from etcd_resize.model.plan import Plan, ProtectInstance, PublishAddresses, With
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
 from etcd_resize.planning import resize
-from etcd_resize.planning.fencing import prune_unstopped_instances
-from etcd_resize.planning.recovery_sources import check_is_current_cluster
+from etcd_resize.planning.recovery.fencing import prune_unstopped_instances
+from etcd_resize.planning.recovery.sources import check_is_current_cluster
 from etcd_resize.planning.resize import DesiredState, ObservedState
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress, format_member_labels
 

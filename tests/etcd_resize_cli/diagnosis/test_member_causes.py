@@ -14,7 +14,7 @@ from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
-from etcd_resize.planning.evidence import MemberEvidence, collect_figures
+from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems

@@ -17,7 +17,7 @@ from etcd_resize.model.health_history import PlannedRestarts
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.report import HealthReport, MemberFigures
 from etcd_resize.model.serialization import from_dict
-from etcd_resize.planning.trends import select_recent_restarts
+from etcd_resize.planning.health.trends import select_recent_restarts
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError

@@ -15,7 +15,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.membership import build_peer_url, parse_host
-from etcd_resize.planning.trends import START_TIME_TOLERANCE_SECONDS
+from etcd_resize.planning.health.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
 from tests.support.etcd import UnmanagedCluster
 from tests.support.events import STATE_PREFIX

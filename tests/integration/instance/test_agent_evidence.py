@@ -16,7 +16,7 @@ from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import build_join_command
 from etcd_resize.model.specs import READY, InstanceStatus
-from etcd_resize.planning.recovery_sources import indicates_damaged_data
+from etcd_resize.planning.recovery.sources import indicates_damaged_data
 from playground.host.waiting import wait_until
 from tests.support.addresses import find_free_port
 from tests.support.fake_instance import (

@@ -9,7 +9,6 @@ import pytest
 
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import Step
-from etcd_resize.planning import recovery_phases  # noqa: F401 - it defines more steps
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 SAMPLE_VALUES = {

@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.planning.assessment import assess_cluster
+from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud.report_parser import parse_report
 

@@ -17,8 +17,8 @@ from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.records import REPLACING, State
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
 from etcd_resize.model.serialization import from_dict
-from etcd_resize.planning.recovery import parse_snapshot_time
-from etcd_resize.planning.snapshot_edit import plan_snapshot_edit
+from etcd_resize.planning.recovery.plans import parse_snapshot_time
+from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 from etcd_resize.recovery import procedure
 from etcd_resize_cli.repair import confirmation
 from tests.support import events

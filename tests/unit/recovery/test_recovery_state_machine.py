@@ -27,7 +27,7 @@ from hypothesis.stateful import initialize, invariant, rule, run_state_machine_a
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
-from etcd_resize.planning.recovery import parse_snapshot_time
+from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems

@@ -32,8 +32,8 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning import clients
-from etcd_resize.planning.evidence import collect_figures
-from etcd_resize.planning.fencing import list_instances_to_fence
+from etcd_resize.planning.health.evidence import collect_figures
+from etcd_resize.planning.recovery.fencing import list_instances_to_fence
 
 
 def serialize_report(report: HealthCheck) -> dict[str, Any]:

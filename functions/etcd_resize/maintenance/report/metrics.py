@@ -19,7 +19,8 @@ from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import (
     format_hex_id,
 )
-from etcd_resize.planning import clients, trends
+from etcd_resize.planning import clients
+from etcd_resize.planning.health import trends
 
 
 @dataclass(frozen=True)

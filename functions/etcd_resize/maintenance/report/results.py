@@ -22,8 +22,8 @@ from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
 from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
 from etcd_resize.model.specs import InstanceStatus
-from etcd_resize.planning.causes import find_causes
-from etcd_resize.planning.evidence import MemberEvidence
+from etcd_resize.planning.health.causes import find_causes
+from etcd_resize.planning.health.evidence import MemberEvidence
 
 DAY_SECONDS = 86400.0
 

@@ -32,8 +32,8 @@ from etcd_resize.model.report import (
     HEALTHY,
     UNAVAILABLE,
 )
-from etcd_resize.planning.assessment import Quorum, assess_view
-from etcd_resize.planning.causes import find_partition
+from etcd_resize.planning.health.assessment import Quorum, assess_view
+from etcd_resize.planning.health.causes import find_partition
 from etcd_resize.planning.replacement import is_newer_image
 
 

@@ -16,9 +16,9 @@ from etcd_resize.maintenance.report.results import (
 )
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning import clients
-from etcd_resize.planning.evidence import find_early_warnings
+from etcd_resize.planning.health.evidence import find_early_warnings
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
-from etcd_resize.planning.patroni import find_pause_warnings
+from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize.planning.rules import (
     DOWNGRADE_CANCEL_COMMAND,
     format_member_labels,

@@ -15,9 +15,9 @@ from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quo
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.specs import READY, UNKNOWN, UNREACHABLE, InstanceStatus
-from etcd_resize.planning.evidence import is_disk_full
-from etcd_resize.planning.links import NETWORK_REMEDY
-from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.health.evidence import is_disk_full
+from etcd_resize.planning.health.links import NETWORK_REMEDY
+from etcd_resize.planning.recovery.plans import SurvivingMembers
 
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""

@@ -8,7 +8,11 @@ from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning.links import add_stalled_connections, build_links_from_metrics, mark_silent_peers
+from etcd_resize.planning.health.links import (
+    add_stalled_connections,
+    build_links_from_metrics,
+    mark_silent_peers,
+)
 
 
 def build_links(size: int, broken: str = "", down: str = "", unmeasured: str = "") -> PeerLinks:

@@ -8,7 +8,7 @@ from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning.trends import count_unstable_members, update_history
+from etcd_resize.planning.health.trends import count_unstable_members, update_history
 
 MEMBERS = ("1", "2", "3")
 ALL_LINKED = PeerLinks(MEMBERS, MEMBERS)

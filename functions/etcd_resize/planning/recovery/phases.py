@@ -33,9 +33,9 @@ from etcd_resize.model.records import (
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
-from etcd_resize.planning.fencing import find_unstopped_instances
-from etcd_resize.planning.recovery import SurvivingMembers, sort_stopped_members_by_revision
-from etcd_resize.planning.recovery_sources import (
+from etcd_resize.planning.recovery.fencing import find_unstopped_instances
+from etcd_resize.planning.recovery.plans import SurvivingMembers, sort_stopped_members_by_revision
+from etcd_resize.planning.recovery.sources import (
     find_intact_majority_error,
     find_members_with_data,
     get_last_effective_recovery,

@@ -10,8 +10,8 @@ from etcd_resize.etcd.bolt import ReadAt
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
-from etcd_resize.planning import patroni
-from etcd_resize.planning.leases import (
+from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.leases import (
     MAX_REPORTED_PREFIXES,
     count_leases_by_prefix,
     format_printable,

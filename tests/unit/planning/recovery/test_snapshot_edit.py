@@ -9,9 +9,13 @@ import pytest
 
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
-from etcd_resize.planning import snapshot_edit
-from etcd_resize.planning.patroni import get_demotion_wait
-from etcd_resize.planning.snapshot_edit import SnapshotEdit, plan_snapshot_edit, read_and_plan_snapshot_edit
+from etcd_resize.planning.recovery import snapshot_edit
+from etcd_resize.planning.recovery.patroni import get_demotion_wait
+from etcd_resize.planning.recovery.snapshot_edit import (
+    SnapshotEdit,
+    plan_snapshot_edit,
+    read_and_plan_snapshot_edit,
+)
 from tests.support.snapshots import build_snapshot
 
 LOCK, REPLICA, SUBNET = 1, 2, 3

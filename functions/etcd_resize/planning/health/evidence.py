@@ -14,8 +14,8 @@ from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.specs import InstanceStatus
-from etcd_resize.planning.load import RESERVED_FILES, is_running_out_of_files, is_starved
-from etcd_resize.planning.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
+from etcd_resize.planning.health.load import RESERVED_FILES, is_running_out_of_files, is_starved
+from etcd_resize.planning.health.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
 MIB = 1024**2
 LOW_DISK_FRACTION, LOW_DISK_BYTES = 0.15, 5 * 1024 * MIB

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from etcd_resize.model.key_values import GuardedWrite, deserialize_writes, group_writes, serialize_writes
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.prefix_restore import Batch, KeyTally
-from etcd_resize.planning import prefix_restore
+from etcd_resize.planning.recovery import prefix_restore
 
 EDGE_BYTES = st.lists(st.sampled_from([0, 1, 47, 254, 255]), min_size=1, max_size=4).map(bytes)
 WRITES = st.lists(st.builds(GuardedWrite, EDGE_BYTES, st.binary(), st.integers(0, 2**63 - 1)))

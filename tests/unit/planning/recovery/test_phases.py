@@ -26,10 +26,10 @@ from etcd_resize.model.records import (
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, InstanceStatus, RestoreSnapshot, UploadResult
-from etcd_resize.planning import recovery_phases as phases
-from etcd_resize.planning.recovery import SurvivingMembers
-from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
-from etcd_resize.planning.recovery_sources import indicates_damaged_data
+from etcd_resize.planning.recovery import phases
+from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.sources import indicates_damaged_data
 
 OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
 MEMBERS = tuple(
@@ -140,7 +140,7 @@ def test_replacing_ends_when_the_new_instances_have_a_cluster() -> None:
 
 
 def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_writes(tmp_path: Path) -> None:
-    archive = Path(__file__).parents[2] / "releases/0.6.0.tar.gz"
+    archive = Path(__file__).parents[3] / "releases/0.6.0.tar.gz"
     subprocess.run(["tar", "-xf", archive, "-C", tmp_path, "functions"], check=True)
     program = (
         "import dataclasses, json, sys; from etcd_resize.model.records import State, restored;"

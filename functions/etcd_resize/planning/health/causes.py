@@ -13,7 +13,7 @@ from etcd_resize.errors import Problem, shorten_message
 from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.specs import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
-from etcd_resize.planning.evidence import (
+from etcd_resize.planning.health.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,
     OPEN_FILES_REMEDY,
@@ -23,8 +23,8 @@ from etcd_resize.planning.evidence import (
     describe_slow_fsyncs,
     is_disk_full,
 )
-from etcd_resize.planning.links import NETWORK_REMEDY
-from etcd_resize.planning.load import CPU_REMEDY, RESERVED_FILES, describe_starvation
+from etcd_resize.planning.health.links import NETWORK_REMEDY
+from etcd_resize.planning.health.load import CPU_REMEDY, RESERVED_FILES, describe_starvation
 
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""

@@ -11,8 +11,8 @@ from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
 from etcd_resize.model.key_values import GuardedWrite, LiveKey
 from etcd_resize.model.membership import NOSPACE_ALARM, ClusterView
 from etcd_resize.model.prefix_restore import Batch, KeyCategory, KeyTally
-from etcd_resize.planning import patroni
-from etcd_resize.planning.leases import MAX_NAME_BYTES, format_printable
+from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
 from etcd_resize.planning.rules import refuse_if_corrupt, wait_if_no_quorum
 from etcd_resize.planning.users import RESERVED_PREFIX
 

@@ -9,9 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_resize.planning.assessment import AssessedMember, Assessment, Role
-from etcd_resize.planning.evidence import SLOW_FSYNCS_FOR_WARNING, SLOW_VOLUME_REMEDY, describe_slow_fsyncs
-from etcd_resize.planning.load import CPU_REMEDY, describe_starvation, is_delayed_by_starvation, is_starved
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Role
+from etcd_resize.planning.health.evidence import (
+    SLOW_FSYNCS_FOR_WARNING,
+    SLOW_VOLUME_REMEDY,
+    describe_slow_fsyncs,
+)
+from etcd_resize.planning.health.load import (
+    CPU_REMEDY,
+    describe_starvation,
+    is_delayed_by_starvation,
+    is_starved,
+)
 from etcd_resize.planning.safety import choose_successor
 
 SLOW_READ_SECONDS = 0.5

@@ -14,7 +14,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.membership import DesiredMember, compute_quorum_size
 from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery.plans import SurvivingMembers
 
 ABANDONED_TAG = "etcd-resize:abandoned"
 """The tag without which the health function has no permission to stop an instance."""

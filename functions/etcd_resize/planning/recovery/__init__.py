@@ -1,0 +1,10 @@
+"""Plan repairs and restores, and the changes that they make in the data. This package does no I/O.
+
+- ``plans``: stop the members for a recovery, and choose the newest data.
+- ``phases``: decide the next step of a recovery, and compute the stored state of each phase.
+- ``sources``: decide whose data is usable, lost or unknown.
+- ``leases``: decide which leases a restore revokes.
+- ``patroni``: recognize Patroni clusters, and pause them in restored data.
+- ``snapshot_edit``: combine these two into the changes that a recovery makes in its data.
+- ``prefix_restore``: decide which keys the restore of a prefix writes.
+"""
