@@ -1,6 +1,6 @@
 """Count the PostgreSQL primaries that Patroni demotes while the stack changes its etcd: ``make bench-patroni``.
 
-Some Patroni clusters run Patroni's own code, through ``tests/support/patroni_nodes.py``. The others run
+Some Patroni clusters run Patroni's own code, through ``tests/support/patroni/patroni_nodes.py``. The others run
 ``patroni_nodes.go``, which sends the same requests. Both use a fake PostgreSQL. A few nodes with a real PostgreSQL
 run as well.
 """
@@ -37,11 +37,11 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import PRODUCTION_PARAMETERS, World
 from scripts.tools.etcd import run_go_build
-from tests.support.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
-from tests.support.patroni import Primary, Settings
+from tests.support.patroni.servers import Primary, Settings
+from tests.support.processes.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
 
 Record: TypeAlias = Mapping[str, Any]
-"""A line that ``tests/support/patroni_nodes.py`` prints."""
+"""A line that ``tests/support/patroni/patroni_nodes.py`` prints."""
 
 PATRONI_INTERVALS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 """Patroni's defaults, in seconds."""
@@ -61,7 +61,7 @@ NO_QUORUM_CHANGE = "no quorum"
 DEFAULT_OPENSSL_ENVIRONMENT = {**os.environ, "OPENSSL_CONF": os.devnull}
 """An environment without the machine's OpenSSL configuration, whose curve may make each connection three times
 slower."""
-NODES_PROGRAM_STEM = tools.ROOT / "tests/support/patroni_nodes"
+NODES_PROGRAM_STEM = tools.ROOT / "tests/support/patroni/patroni_nodes"
 CANDIDATES = {
     "members": "only the members' names, as for hundreds of nodes",
     "domain-first": "etcd.internal before the members' names, as for few nodes",
@@ -178,7 +178,7 @@ class PatroniLoad:
         """Start the processes.
 
         ``command_prefix`` is prepended to each command. ``settings`` is passed to
-        ``tests/support/patroni_nodes.py``.
+        ``tests/support/patroni/patroni_nodes.py``.
         """
         self._cluster_count = len(clusters)
         pause = PATRONI_INTERVALS["loop_wait"] / len(clusters)

@@ -36,12 +36,12 @@ from etcd_resize.planning.recovery.prefix_restore import compute_range_end
 from playground.host import tools
 from playground.host.threads import StoppableThread
 from playground.host.waiting import wait_until
-from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_aws import FakeInstances
-from tests.support.fake_bucket import FakeBucket
-from tests.support.prefix_restore import RestoreRun
-from tests.support.process_stack import create_services_for_cluster, create_services_with_fake_aws
+from tests.support.fakes.aws import FakeInstances
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment
+from tests.support.processes.prefix_restore import RestoreRun
+from tests.support.processes.process_stack import create_services_for_cluster, create_services_with_fake_aws
 
 VALUE_BYTES = 1000
 PREFIX = b"/bench/0"

@@ -15,8 +15,8 @@ from etcd_resize.model.specs import MemberSpec
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.containers import is_member_healthy
-from tests.support.etcd import EtcdProcess, build_etcd_environment
+from tests.support.machines.containers import is_member_healthy
+from tests.support.processes.etcd import EtcdProcess, build_etcd_environment
 
 TIMEOUT_SECONDS = 900
 MEMBER_NAME = "script-1"

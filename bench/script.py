@@ -24,8 +24,8 @@ from playground.host.waiting import wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.observer import has_healthy_voters
 from playground.load.world import World
-from tests.support.etcd import EtcdProcess
-from tests.support.tls import Issuer
+from tests.support.processes.etcd import EtcdProcess
+from tests.support.processes.tls import Issuer
 
 HANG_TIMEOUT_SECONDS = 0.15
 """etcd often stops responding for seven seconds after it has received its data. A restart ends that hang."""

@@ -98,7 +98,7 @@ def measure_snapshot_check(snapshot: Path, version: str, memory_mb: int) -> tupl
 
     Return the peak memory in bytes, the CPU time in seconds, and the result message of the verification.
     """
-    from tests.support.memory_limit import create_memory_cgroup  # noqa: PLC0415 - the measured process must not load pytest
+    from tests.support.machines.memory_limit import create_memory_cgroup  # noqa: PLC0415 - the measured process must not load pytest
 
     command = [sys.executable, "-m", "bench.snapshot_check", f"--check={snapshot}"]
     command += [f"--etcd={version}", f"--memory={memory_mb}"]

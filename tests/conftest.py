@@ -17,8 +17,8 @@ from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
 import etcd_resize  # noqa: F401 — before etcd3 and protobuf, see there
-from tests.support.addresses import TESTS_NETWORK
-from tests.support.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, require_etcd
+from tests.support.processes.addresses import TESTS_NETWORK
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, require_etcd
 
 _subnets = count(1)
 

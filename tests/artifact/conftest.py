@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.sam_build import BARE_PATH, BuildOutput, run_sam_build
+from tests.support.checkout.sam_build import BARE_PATH, BuildOutput, run_sam_build
 
 
 @pytest.fixture(scope="session")

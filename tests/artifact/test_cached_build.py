@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from playground.host import tools
-from tests.support.git_origin import OriginRepository
-from tests.support.sam_build import get_clean_environment
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.checkout.sam_build import get_clean_environment
 
 pytestmark = [pytest.mark.long, pytest.mark.artifact, pytest.mark.timeout(300)]
 

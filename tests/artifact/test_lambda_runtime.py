@@ -27,10 +27,10 @@ from playground.client.local import Playground
 from playground.faults.mailbox import ResponseMailbox
 from playground.host import tools
 from playground.machines import rootfs
-from tests.support.addresses import RUNTIME_NETWORK, find_free_port
-from tests.support.events import FUNCTION_ARN
-from tests.support.process_stack import ProcessStack
-from tests.support.sam_build import BuildOutput
+from tests.support.checkout.sam_build import BuildOutput
+from tests.support.fakes.events import FUNCTION_ARN
+from tests.support.processes.addresses import RUNTIME_NETWORK, find_free_port
+from tests.support.processes.process_stack import ProcessStack
 
 # The root file system may have to be built first.
 pytestmark = [

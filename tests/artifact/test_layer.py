@@ -15,7 +15,7 @@ import pytest
 
 from playground.client.local import SITECUSTOMIZE_DIR
 from playground.host import tools
-from tests.support.sam_build import BARE_PATH, BuildOutput, run_sam_build
+from tests.support.checkout.sam_build import BARE_PATH, BuildOutput, run_sam_build
 
 pytestmark = [pytest.mark.ci, pytest.mark.artifact, pytest.mark.timeout(300)]
 

@@ -9,7 +9,7 @@ import pytest
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.deployment import preflight, service_roles
 from etcd_resize_cli.diagnosis import outdated_role
-from tests.support.speedups import speed_up_fake_stacks
+from tests.support.fakes.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True)

@@ -36,9 +36,9 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from etcd_resize_cli.restart import procedure
-from tests.support.fake_cloudformation import get_entry_instance
-from tests.support.fake_etcd import FakeGateway
-from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

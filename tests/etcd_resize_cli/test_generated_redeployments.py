@@ -27,10 +27,10 @@ from etcd_resize.model.records import MEMBER_NUMBERS
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.replacement import build_replacement_parameter
 from etcd_resize_cli.deployment.versions import plan_upgrade_steps
-from tests.support import events
-from tests.support.fake_cloudformation import get_entry_instance
-from tests.support.fake_stack import FakeStack
-from tests.support.recovery_stacks import request_recovery, take_fake_snapshot, terminate_members
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.recovery_stacks import request_recovery, take_fake_snapshot, terminate_members
+from tests.support.fakes.stack import FakeStack
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

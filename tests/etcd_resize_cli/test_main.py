@@ -23,7 +23,7 @@ from etcd_resize_cli.cloud.stacks import Stack, invoke_function
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import status as status_command
 from scripts import release
-from tests.support.etcd import UnmanagedCluster
+from tests.support.processes.etcd import UnmanagedCluster
 
 
 @pytest.mark.parametrize("size", ["9", "0", "three", "3.5", ""])

@@ -10,7 +10,7 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import FORWARDING_TITLE, extract_section, load_manual
 from etcd_resize_cli.subcommands import status as status_command
-from tests.support.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks
 
 ((LIST_COMMAND, PAGE_COMMAND, SECTION_COMMAND),) = read_command_blocks("docs/README.md")["Manual"]
 

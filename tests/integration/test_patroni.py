@@ -15,17 +15,17 @@ from etcd_resize.model.membership import Identity, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.clients import RECOMMENDED
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import (
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.patroni.servers import FAST_LOOP_SETTINGS, Node, Primary, Settings
+from tests.support.processes.clients import RECOMMENDED
+from tests.support.processes.etcd import (
     EtcdProcess,
     UnmanagedCluster,
     build_etcd_environment,
     require_etcd,
     wait_for_healthy_cluster,
 )
-from tests.support.membership_changes import add_learner_with_retries, promote_with_retries
-from tests.support.patroni import FAST_LOOP_SETTINGS, Node, Primary, Settings
+from tests.support.processes.membership_changes import add_learner_with_retries, promote_with_retries
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 

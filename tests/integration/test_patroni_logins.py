@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from playground.host import tools
-from tests.support.etcd import UnmanagedCluster
-from tests.support.patroni import FAST_LOOP_SETTINGS, VERSIONS_WITHOUT_LOGIN_RETRY, Primary, Settings
+from tests.support.patroni.servers import FAST_LOOP_SETTINGS, VERSIONS_WITHOUT_LOGIN_RETRY, Primary, Settings
+from tests.support.processes.etcd import UnmanagedCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -10,7 +10,7 @@ import pytest
 
 from playground.client.local import Playground
 from tests.playground.stack_client import TEMPLATE_BUCKET, StackClient
-from tests.support.addresses import PLAYGROUND_NETWORK
+from tests.support.processes.addresses import PLAYGROUND_NETWORK
 
 PROVIDER_CODE = '''
 import json, logging, os, time, urllib.request

@@ -22,7 +22,7 @@ from playground.client.account import to_api_parameters
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.machines.machines import Machine
-from tests.support.containers import render_default_single_member_user_data
+from tests.support.machines.containers import render_default_single_member_user_data
 
 TEMPLATE_BUCKET = "templates"
 USER_DATA_BUCKET = "user-data"

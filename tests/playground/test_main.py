@@ -25,8 +25,8 @@ from playground.host import tools
 from playground.host.processes import read_start_time
 from playground.machines import machines
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.doc_pages import read_commands_inline
+from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 (SOURCE_COMMAND,) = read_commands_inline("docs/guides/playground.md", "source")
 

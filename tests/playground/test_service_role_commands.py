@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from playground.client.local import Playground
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
 

@@ -37,7 +37,7 @@ from scripts.aws_trial.assumptions import (
 from scripts.aws_trial.probes import PARAMETER_VALUE
 from scripts.aws_trial.resources import TrialResources
 from scripts.aws_trial.trial import TRIAL_DIR, Trial
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"
 UPLOAD_BUCKET = "etcd-resize-000000000000-us-east-1"

@@ -13,8 +13,8 @@ from etcd_resize_cli.deployment import costs as model
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 from scripts.pages import costs
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.stack import FakeStack
 
 MAX_MONITORING_DOLLARS_PER_MONTH = 4.0
 """The most that monitoring three members may cost with the default settings."""

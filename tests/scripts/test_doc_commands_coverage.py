@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from playground.host.tools import ROOT
-from tests.support.doc_pages import DOC_PAGES, read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_pages import DOC_PAGES, read_command_blocks, read_commands_inline
 
 UNTESTED_COMMANDS = {
     "aws cloudformation cancel-update-stack": "the fault injection tests make the same API call",

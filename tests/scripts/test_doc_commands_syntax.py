@@ -17,7 +17,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
 from playground.__main__ import _build_parser
 from playground.host.tools import ROOT
-from tests.support import doc_pages
+from tests.support.checkout import doc_pages
 
 PAGES = [ROOT / page for page in doc_pages.DOC_PAGES]
 CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n(.*?)^ *```", re.DOTALL | re.MULTILINE)

@@ -15,7 +15,7 @@ import pytest
 from etcd_resize_cli.manual import FORWARDING_TITLE, load_manual
 from playground.host.tools import ROOT
 from scripts.interface import files
-from tests.support import doc_pages
+from tests.support.checkout import doc_pages
 
 PAGES = [ROOT / page for page in (*doc_pages.DOC_PAGES, "CHANGELOG.md")]
 CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n.*?^ *```", re.DOTALL | re.MULTILINE)

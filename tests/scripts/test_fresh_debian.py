@@ -12,10 +12,10 @@ import pytest
 from playground.machines import recipe, rootfs
 from playground.machines.containers import CA_BUNDLE_PATH
 from scripts.tools.debian import UnavailableError, write_sources_list
-from tests.support import containers
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.doc_pages import read_commands_inline
-from tests.support.git_origin import OriginRepository
+from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.machines import containers
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]  # It downloads all dependencies.
 

@@ -7,7 +7,7 @@ import yaml
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.pages import parameters
-from tests.support.events import SETTINGS
+from tests.support.fakes.events import SETTINGS
 
 TEMPLATE = yaml.load(parameters.TEMPLATE_FILE.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a safe one
 

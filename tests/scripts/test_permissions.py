@@ -17,7 +17,7 @@ from playground.host.tools import ROOT
 from scripts.pages import permissions
 from scripts.service_role import __main__ as service_role
 from scripts.service_role.needs import READ_ACTION_PATTERN
-from tests.support.permissions import read_operator_policy
+from tests.support.stacks.permissions import read_operator_policy
 
 MAX_POLICY_LENGTH = 6144
 """IAM's limit for a managed policy, without whitespace."""

@@ -12,8 +12,8 @@ import pytest
 
 from playground.host.tools import ROOT
 from scripts import release
-from tests.support.git_origin import GIT_AUTHOR_ENVIRONMENT, NO_GIT_CONFIG_ENVIRONMENT
-from tests.support.terraform import Terraform
+from tests.support.checkout.git_origin import GIT_AUTHOR_ENVIRONMENT, NO_GIT_CONFIG_ENVIRONMENT
+from tests.support.processes.terraform import Terraform
 
 LOCAL_ARTIFACT_PATTERN = re.compile(r"(?:CodeUri|ContentUri|TemplateURL): (?!s3://RELEASE/|https://RELEASE/)")
 

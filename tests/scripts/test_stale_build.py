@@ -11,7 +11,7 @@ import pytest
 
 from layers.build import SAM_BUILD_FOLDERS, link_other_build_folder
 from playground.host.waiting import wait_until
-from tests.support.git_origin import NO_GIT_CONFIG_ENVIRONMENT, OriginRepository
+from tests.support.checkout.git_origin import NO_GIT_CONFIG_ENVIRONMENT, OriginRepository
 
 SOURCE_PATH = "functions/etcd_resize/entry.py"
 UNRELATED_FOLDERS = ("bench", "docs", "etcd_resize_cli", "playground", "tests")

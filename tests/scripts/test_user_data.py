@@ -14,7 +14,7 @@ import yaml
 
 from etcd_resize_cli.__main__ import main
 from playground.host.tools import ROOT
-from tests.support.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks
 
 (DOCUMENTED_COMMANDS,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
 MAKE_COMMANDS = [

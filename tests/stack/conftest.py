@@ -11,10 +11,10 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import network
-from tests.support import containers
-from tests.support.addresses import STACKS_CONTAINERS_NETWORK, STACKS_NETWORK, find_free_port
-from tests.support.etcd import require_etcd
-from tests.support.shared_build import install_shared_build
+from tests.support.checkout.shared_build import install_shared_build
+from tests.support.machines import containers
+from tests.support.processes.addresses import STACKS_CONTAINERS_NETWORK, STACKS_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
 
 
 @pytest.fixture(scope="session")

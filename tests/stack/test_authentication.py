@@ -21,12 +21,12 @@ from playground.client.local import Playground
 from playground.host.tools import find_etcd
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support import etcdctl_writes
-from tests.support.clients import ClientProgram
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
-from tests.support.playground_files import find_files_containing
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes import etcdctl_writes
+from tests.support.processes.clients import ClientProgram
+from tests.support.stacks.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
+from tests.support.stacks.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

@@ -15,9 +15,9 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
 from playground.machines import archives, images
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.permissions import Call, Role
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.permissions import Call, Role
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 

@@ -31,8 +31,8 @@ from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, S
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
 from playground.client.local import Playground
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
 
 pytestmark = pytest.mark.stack
 

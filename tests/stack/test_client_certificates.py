@@ -18,21 +18,21 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.connections import Connections
 from playground.load.world import World
-from tests.support.client_certificates import (
-    read_credentials,
-    read_issued_credentials,
-    try_credentials_on_each_member,
-    try_write_to_each_member,
-)
-from tests.support.clients import (
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.clients import (
     DOCUMENTED_BUNDLE_FOLDER,
     PATRONI_WRITER_PATH,
     ClientProgram,
     require_client_program,
 )
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
-from tests.support.playground_files import find_files_containing
+from tests.support.stacks.client_certificates import (
+    read_credentials,
+    read_issued_credentials,
+    try_credentials_on_each_member,
+    try_write_to_each_member,
+)
+from tests.support.stacks.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -12,7 +12,9 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.clients import (
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.patroni.servers import Primary, Settings
+from tests.support.processes.clients import (
     BY_NAME,
     BY_SRV,
     DOCUMENTED_BUNDLE_FOLDER,
@@ -28,8 +30,6 @@ from tests.support.clients import (
     build_node_client,
     require_client_program,
 )
-from tests.support.doc_shell import DocShell
-from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from playground.load.world import World
-from tests.support.etcd import require_etcd
-from tests.support.fake_cloudformation import FakeCloudFormation
-from tests.support.fake_stack import FakeStack
-from tests.support.process_stack import ProcessStack
+from tests.support.fakes.cloudformation import FakeCloudFormation
+from tests.support.fakes.stack import FakeStack
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.process_stack import ProcessStack
 
 NO_PACKAGE_ERROR = "E: Unable to locate package etcd-server"
 

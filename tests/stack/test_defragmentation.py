@@ -14,7 +14,7 @@ from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.etcd import require_etcd
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 

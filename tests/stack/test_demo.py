@@ -13,7 +13,7 @@ from rich.console import Console
 from playground.client.local import Playground
 from playground.demo import __main__ as demo
 from playground.demo import adopt
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 pytestmark = [
     pytest.mark.stack,

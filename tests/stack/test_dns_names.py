@@ -23,9 +23,9 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.dns_lookup import assert_names_always_resolve, resolve_records
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
 

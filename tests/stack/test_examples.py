@@ -16,10 +16,10 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines.userdata import parse_download_reference
-from tests.support.dns_lookup import resolve_endpoint_addresses
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.git_origin import OriginRepository
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

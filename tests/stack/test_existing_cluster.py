@@ -25,16 +25,16 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
-from tests.support import etcdctl_writes
-from tests.support.addresses import TESTS_NETWORK
-from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, ClientProgram, DocumentedClients
-from tests.support.containers import provide_host_addresses
-from tests.support.dns_lookup import resolve_records
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import UnmanagedCluster, require_etcd
-from tests.support.git_origin import OriginRepository
-from tests.support.tls import Issuer
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.machines.containers import provide_host_addresses
+from tests.support.processes import etcdctl_writes
+from tests.support.processes.addresses import TESTS_NETWORK
+from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, ClientProgram, DocumentedClients
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.tls import Issuer
+from tests.support.stacks.dns_lookup import resolve_records
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

@@ -11,7 +11,7 @@ import pytest
 from playground.client.local import Playground
 from playground.client.profiles import apply_quota_profile
 from playground.load.world import World
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 

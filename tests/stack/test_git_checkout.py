@@ -16,9 +16,9 @@ from playground.host.tools import TOOLS_DIR, find_sam
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from scripts.interface import files
-from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
-from tests.support.git_origin import OriginRepository
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

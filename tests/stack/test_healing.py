@@ -12,7 +12,7 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
-from tests.support.permissions import Call, Role, read_aws_calls
+from tests.support.stacks.permissions import Call, Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 

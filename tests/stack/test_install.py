@@ -16,11 +16,11 @@ from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 from scripts import release
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
-from tests.support.etcd import require_etcd
-from tests.support.git_origin import OriginRepository
-from tests.support.permissions import read_denials, sign_in_as_operator
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
+from tests.support.stacks.permissions import read_denials, sign_in_as_operator
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -15,9 +15,9 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.installers import (
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.installers import (
     INSTALLERS,
     IS_CA,
     KUBESPRAY,

@@ -22,8 +22,11 @@ from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.memory_disk import move_data_to_memory_disk
 from playground.load.world import World
-from tests.support import kubernetes
-from tests.support.clients import (
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.patroni.servers import Primary, Settings
+from tests.support.processes import kubernetes
+from tests.support.processes.clients import (
     BY_NAME,
     DOCUMENTED_BUNDLE_FOLDER,
     GO,
@@ -31,11 +34,8 @@ from tests.support.clients import (
     ClientProgram,
     build_go_client,
 )
-from tests.support.doc_pages import read_code_samples, read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.kubernetes import ApiServer, Traffic
-from tests.support.patroni import Primary, Settings
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.kubernetes import ApiServer, Traffic
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 

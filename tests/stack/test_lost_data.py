@@ -14,7 +14,7 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import machines
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 

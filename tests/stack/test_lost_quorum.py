@@ -17,8 +17,8 @@ from playground.load.world import World
 from playground.machines import machines, rootfs
 from playground.machines.containers import build_nsenter_command
 from playground.machines.machines import Machine
-from tests.support.doc_pages import read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

@@ -12,9 +12,9 @@ from playground.client.local import Playground
 from playground.host.tools import find_etcd
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.client_certificates import read_credentials, try_credentials_on_each_member
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.client_certificates import read_credentials, try_credentials_on_each_member
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -18,14 +18,14 @@ from etcd_resize.model.adoption import REMOVE_ACTION, SHARED_CA_WARNING
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
-from tests.support.addresses import TESTS_NETWORK
-from tests.support.containers import provide_host_addresses
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.installers import KUBEADM, PIGSTY, InstallerCluster, run_installer_cluster
-from tests.support.kubernetes import ApiServer, Traffic
-from tests.support.patroni import Primary, Settings
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.machines.containers import provide_host_addresses
+from tests.support.patroni.servers import Primary, Settings
+from tests.support.processes.addresses import TESTS_NETWORK
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.installers import KUBEADM, PIGSTY, InstallerCluster, run_installer_cluster
+from tests.support.processes.kubernetes import ApiServer, Traffic
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1800)]
 

@@ -25,7 +25,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.machines import images
 from tests.stack.test_authentication import parse_printed_password
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_shell import DocShell
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 

@@ -17,19 +17,19 @@ import yaml
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.patroni import (
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.patroni.patroni_operator import read_steps
+from tests.support.patroni.patroni_pair import PatroniPair
+from tests.support.patroni.patroni_site import run_for_each
+from tests.support.patroni.servers import (
     PATRONI_VERSION_PARAMS,
     VERSIONS_WITHOUT_LOGIN_RETRY,
     Node,
     Primary,
     Settings,
 )
-from tests.support.patroni_operator import read_steps
-from tests.support.patroni_pair import PatroniPair
-from tests.support.patroni_site import run_for_each
+from tests.support.processes.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 

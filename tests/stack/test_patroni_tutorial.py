@@ -16,11 +16,11 @@ import yaml
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.doc_pages import read_code_samples, read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.installers import InstallerCluster, Layout, run_installer_cluster
-from tests.support.patroni import Node, Primary, Settings
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.patroni.servers import Node, Primary, Settings
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.installers import InstallerCluster, Layout, run_installer_cluster
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(2400)]
 

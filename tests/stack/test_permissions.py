@@ -8,7 +8,7 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Role, read_denials
+from tests.support.stacks.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Role, read_denials
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 

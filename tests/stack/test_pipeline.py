@@ -10,9 +10,9 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.doc_pages import read_code_samples, read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.git_origin import OriginRepository
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -11,9 +11,9 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 

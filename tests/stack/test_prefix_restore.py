@@ -14,8 +14,8 @@ from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY, PrefixRes
 from etcd_resize.model.serialization import to_dict
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

@@ -14,11 +14,11 @@ from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.cluster_keys import read_test_keys
-from tests.support.doc_pages import read_code_samples
-from tests.support.doc_shell import DocShell
-from tests.support.installers import KUBEADM, InstallerCluster, run_installer_cluster
-from tests.support.releases import BuiltRelease, build_release
+from tests.support.checkout.doc_pages import read_code_samples
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.releases import BuiltRelease, build_release
+from tests.support.processes.installers import KUBEADM, InstallerCluster, run_installer_cluster
+from tests.support.stacks.cluster_keys import read_test_keys
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(1200)]
 

@@ -10,8 +10,8 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from scripts import release
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -15,10 +15,10 @@ from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 from playground.machines import containers, images
-from tests.support.dns_lookup import resolve_endpoint_addresses
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.etcd import require_etcd
+from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

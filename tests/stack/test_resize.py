@@ -14,12 +14,12 @@ from playground.client.local import Playground
 from playground.load.world import World
 from playground.load.writer import WriterTiming
 from playground.machines.containers import CLOUD_INIT_SEED_DIR
-from tests.support.containers import compute_boot_timeout
-from tests.support.dns_lookup import resolve_endpoint_addresses
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import ETCD_VERSION_PARAMS, require_etcd
-from tests.support.sam_uploads import list_uploaded_objects
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.machines.containers import compute_boot_timeout
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, require_etcd
+from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
+from tests.support.stacks.sam_uploads import list_uploaded_objects
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

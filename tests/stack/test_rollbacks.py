@@ -10,8 +10,8 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines.process_machine import KERNEL_PANIC_MESSAGE
-from tests.support.addresses import TESTS_NETWORK
-from tests.support.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.addresses import TESTS_NETWORK
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

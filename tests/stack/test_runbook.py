@@ -20,13 +20,13 @@ from playground.faults.fault_playground import FaultPlayground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines.machines import Machine
-from tests.support.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.cluster_keys import put_key, read_test_keys
-from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.permissions import create_client, create_role, sign_in_as_operator
-from tests.support.same_name_stack import SameNameWorld
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.permissions import create_client, create_role, sign_in_as_operator
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
 

@@ -19,10 +19,10 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.load.writer import WriterTiming
 from tests.stack.test_resize import create_and_verify, delete_and_verify, grow_and_verify, shrink_and_verify
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.filtered_vpc import FilteredVpc, create_filtered_vpc
-from tests.support.prometheus import query_instances, run_prometheus
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.prometheus import query_instances, run_prometheus
+from tests.support.stacks.filtered_vpc import FilteredVpc, create_filtered_vpc
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -19,7 +19,7 @@ from playground.client.local import Playground
 from playground.host.threads import StoppableThread
 from playground.host.tools import ROOT
 from playground.load.world import World
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 

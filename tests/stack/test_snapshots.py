@@ -18,10 +18,10 @@ from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import archives, images
-from tests.support.cluster_keys import put_key, read_test_keys
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.permissions import Role
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.permissions import Role
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

@@ -11,7 +11,7 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 

@@ -26,15 +26,15 @@ from playground.host import tools
 from playground.load import client_bundle
 from playground.load.connections import Connections
 from playground.load.world import World
-from tests.support.addresses import TESTS_NETWORK
-from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
-from tests.support.containers import provide_host_addresses
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
-from tests.support.events import build_cluster_properties
-from tests.support.fake_stack import get_instance_public_key
-from tests.support.tls import Issuer
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.fakes.events import build_cluster_properties
+from tests.support.fakes.stack import get_instance_public_key
+from tests.support.machines.containers import provide_host_addresses
+from tests.support.processes.addresses import TESTS_NETWORK
+from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.tls import Issuer
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

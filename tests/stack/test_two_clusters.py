@@ -10,7 +10,7 @@ import pytest
 
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
-from tests.support.same_name_stack import SameNameWorld
+from tests.support.fakes.same_name_stack import SameNameWorld
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 

@@ -13,7 +13,7 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import containers
-from tests.support.permissions import read_aws_calls
+from tests.support.stacks.permissions import read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

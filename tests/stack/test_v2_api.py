@@ -17,9 +17,9 @@ from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
 from playground.client.local import Playground
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.doc_pages import read_command_blocks
-from tests.support.doc_shell import DocShell
-from tests.support.etcd import require_etcd
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 

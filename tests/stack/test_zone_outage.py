@@ -13,9 +13,9 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines.machines import is_paused
-from tests.support.cluster_keys import put_key, read_test_keys
-from tests.support.doc_pages import read_code_samples, read_command_blocks
-from tests.support.doc_shell import DocShell
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.speedups import speed_up_fake_stacks
+from tests.support.fakes.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -1,4 +1,7 @@
-"""Check for trouble that the load of the clients causes. ``planning.health.slowness`` finds the members that lack CPU time."""
+"""Check for trouble that the load of the clients causes.
+
+``planning.health.slowness`` finds the members that lack CPU time.
+"""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certifi
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import command_history
 from etcd_resize_cli.errors import CommandError
-from tests.support.events import STATE_PREFIX
+from tests.support.fakes.events import STATE_PREFIX
 from tests.unit.maintenance.test_client_certificates import invoke_action
 from tests.unit.maintenance.test_renewal import DAY_SECONDS, TlsCluster
 
@@ -206,7 +206,7 @@ def test_the_settings_have_a_user_if_authentication_is_enabled(
     user, notes = add("open")
     assert (user, "user add" in notes) == (None, False)
     with monkeypatch.context() as patch:
-        patch.setattr("tests.support.fake_etcd.FakeGateway.asks_for_users", lambda _: True)
+        patch.setattr("tests.support.fakes.etcd.FakeGateway.asks_for_users", lambda _: True)
         user, notes = add("orders")
     assert (user, "etcd-resize user add orders --prefix /service/orders/" in notes) == ("orders", True)
     world.kill(1)

@@ -19,7 +19,7 @@ from etcd_resize.model.report import HealthReport, build_reported_member
 from etcd_resize_cli.adoption import procedure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
-from tests.support.fake_stack import FakeMachine, FakeStack
+from tests.support.fakes.stack import FakeMachine, FakeStack
 
 OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
 OWN_NAMES = ["etcd-1", "etcd-2", "etcd-3"]

@@ -8,8 +8,8 @@ from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.summary import find_login_problem
-from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
-from tests.support.situations import parse_situation
+from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+from tests.support.fakes.situations import parse_situation
 
 SCENARIOS_WITHOUT_LEGACY_ADVICE = {
     "client",

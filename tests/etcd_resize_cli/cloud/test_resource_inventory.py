@@ -22,7 +22,7 @@ from etcd_resize_cli.cloud.resource_inventory import (
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
 from etcd_resize_cli.deletion import last_snapshot
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
-from tests.support.situations import parse_situation
+from tests.support.fakes.situations import parse_situation
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 ROOT_STACK = Stack("etcd", STACK_ARN_FORMAT.format("etcd"), "UPDATE_COMPLETE", {}, {})

@@ -27,7 +27,7 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
-from tests.support.situations import parse_situation
+from tests.support.fakes.situations import parse_situation
 
 IAM = "arn:aws:iam::123456789012"
 ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"

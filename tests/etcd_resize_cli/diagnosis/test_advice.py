@@ -10,7 +10,7 @@ import pytest
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.aws_errors import Advice
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 SAMPLE_TABLE = (
     Advice(("is not healthy",), "Wait."),

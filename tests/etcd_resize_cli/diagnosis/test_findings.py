@@ -20,8 +20,8 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import find_instance_type_with_enough_memory
-from tests.support.failure_scenarios import build_scenario_report
-from tests.support.situations import parse_situation
+from tests.support.fakes.failure_scenarios import build_scenario_report
+from tests.support.fakes.situations import parse_situation
 
 GIB = 1024**3
 UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}

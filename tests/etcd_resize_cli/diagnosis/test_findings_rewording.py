@@ -19,8 +19,8 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.summary import find_login_problem
 from playground.host.tools import ROOT
-from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
-from tests.support.situations import parse_situation
+from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+from tests.support.fakes.situations import parse_situation
 
 SENTENCE_PATTERN = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
 COMMAND_PATTERN = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
@@ -49,7 +49,7 @@ def reworded(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         if not {*file.relative_to(folder).parts} & {*PATHS_NOT_REWORDED}:
             reword_messages(file)
     environment = {**os.environ, "PYTHONPATH": str(folder)}
-    program = [sys.executable, "-m", "tests.support.failure_scenarios"]
+    program = [sys.executable, "-m", "tests.support.fakes.failure_scenarios"]
     return dict(json.loads(subprocess.check_output(program, cwd=ROOT, env=environment).splitlines()[-1]))
 
 

@@ -18,11 +18,11 @@ from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support import fake_etcd
-from tests.support.doc_pages import read_commands_inline
-from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
-from tests.support.fake_etcd import FakeGateway
-from tests.support.situations import format_headline, parse_situation
+from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.fakes import etcd as fake_etcd
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.failure_scenarios import MonitoredStack, slow_down_third_member
+from tests.support.fakes.situations import format_headline, parse_situation
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

@@ -18,7 +18,7 @@ from tests.etcd_resize_cli.diagnosis.test_findings import (
     build_problems,
     get_recommended_command,
 )
-from tests.support.situations import parse_situation
+from tests.support.fakes.situations import parse_situation
 
 SLOW_READ = {"read_seconds": 0.9}
 READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}

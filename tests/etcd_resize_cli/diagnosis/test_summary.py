@@ -8,7 +8,7 @@ from etcd_resize.model.instances import MemberInstance
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.situations import format_headline, parse_situation
+from tests.support.fakes.situations import format_headline, parse_situation
 
 HEALTHY_MEMBER = {
     "problem": "",

@@ -33,9 +33,9 @@ from tests.etcd_resize_cli.repair.test_recovery import (
     get_instance,
     interrupt_restore,
 )
-from tests.support.recovery_stacks import request_recovery
-from tests.support.simulated_recovery import SimulatedOperations, SimulatedStack
-from tests.support.situations import parse_situation
+from tests.support.fakes.recovery_stacks import request_recovery
+from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.situations import parse_situation
 
 
 def lose_zone(world: SimulatedStack, *numbers: int) -> None:

@@ -29,11 +29,11 @@ from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.support import events
-from tests.support.fake_cloudformation import get_entry_instance
-from tests.support.fake_etcd import FakeGateway
-from tests.support.recovery_stacks import request_recovery
-from tests.support.simulated_recovery import (
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.recovery_stacks import request_recovery
+from tests.support.fakes.simulated_recovery import (
     MEMORY_FAULT_OUTPUT,
     Host,
     SimulatedOperations,

@@ -11,7 +11,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.etcd_resize_cli.repair.test_recovery import create_stack, get_host, get_instance
-from tests.support.simulated_recovery import SimulatedOperations
+from tests.support.fakes.simulated_recovery import SimulatedOperations
 
 
 def list_restarts(operations: SimulatedOperations) -> list[str]:

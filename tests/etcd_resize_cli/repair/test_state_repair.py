@@ -29,8 +29,8 @@ from etcd_resize_cli.repair.state_rebuild import (
 )
 from etcd_resize_cli.repair.state_writer import StateWriter
 from etcd_resize_cli.templates import TemplateEvaluator
-from tests.support import events
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.stack import FakeStack
 
 CA_OBJECT_KEY = "etcd/pki/authority"
 

@@ -13,7 +13,7 @@ import pytest
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import Environment, find_default_file, read_environments
-from tests.support.sam_settings import read_with_sam
+from tests.support.checkout.sam_settings import read_with_sam
 
 TOML = r"""version = 0.1
 [default.global.parameters]

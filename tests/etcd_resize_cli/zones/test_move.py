@@ -15,7 +15,7 @@ from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
 from etcd_resize_cli.diagnosis.zones.survey import parse_subnet
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones.move import plan_move, prepare_move
-from tests.support.zone_layouts import build_layout
+from tests.support.fakes.zone_layouts import build_layout
 
 PUBLIC_C = Subnet("public-c", "c", is_public=True, route_table="public", needs_s3_endpoint=True)
 

@@ -22,9 +22,14 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, Credentials, Identity
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, CRL_ETCD_KEY, CRL_FILE, KEY_FILE
 from playground.host.waiting import wait_until
-from tests.support.etcd import ETCD_VERSION_PARAMS, EtcdProcess, require_etcd
-from tests.support.membership_changes import remove_with_retries
-from tests.support.tls import EXPIRED_SIGNING_TIME, REVOCATION_EXPIRY_TIME, Issuer, convert_crl_to_der
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, EtcdProcess, require_etcd
+from tests.support.processes.membership_changes import remove_with_retries
+from tests.support.processes.tls import (
+    EXPIRED_SIGNING_TIME,
+    REVOCATION_EXPIRY_TIME,
+    Issuer,
+    convert_crl_to_der,
+)
 
 pytestmark = pytest.mark.integration
 

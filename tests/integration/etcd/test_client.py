@@ -26,16 +26,16 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
-from tests.support.etcd import (
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.etcd import FakeCluster
+from tests.support.processes.etcd import (
     ETCD_VERSION_PARAMS,
     EtcdProcess,
     UnmanagedCluster,
     build_etcd_environment,
     require_etcd,
 )
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import FakeCluster
-from tests.support.membership_changes import (
+from tests.support.processes.membership_changes import (
     add_learner_with_retries,
     promote_with_retries,
     remove_with_retries,

@@ -17,9 +17,9 @@ from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.etcd import EtcdProcess, build_etcd_environment, try_read_view
-from tests.support.membership_changes import promote_with_retries, remove_with_retries
-from tests.support.tls import Issuer
+from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, try_read_view
+from tests.support.processes.membership_changes import promote_with_retries, remove_with_retries
+from tests.support.processes.tls import Issuer
 
 pytestmark = pytest.mark.integration
 

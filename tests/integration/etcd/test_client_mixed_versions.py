@@ -21,8 +21,8 @@ from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Identity, M
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning import users
 from playground.host.waiting import wait_until
-from tests.support.etcd import EtcdProcess, build_etcd_environment, require_etcd, try_read_view
-from tests.support.membership_changes import (
+from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, require_etcd, try_read_view
+from tests.support.processes.membership_changes import (
     add_learner_with_retries,
     promote_with_retries,
     remove_with_retries,

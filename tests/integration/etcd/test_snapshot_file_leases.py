@@ -24,7 +24,7 @@ from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount
 from etcd_resize.model.specs import UploadResult
 from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit
-from tests.support.recovery_member import RecoveryMember, serve_folder
+from tests.support.processes.recovery_member import RecoveryMember, serve_folder
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

@@ -19,8 +19,8 @@ from etcd_resize.etcd.tuning import CATCH_UP_ENTRIES, build_raft_log_settings
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
-from tests.support.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
-from tests.support.memory_limit import create_memory_cgroup
+from tests.support.machines.memory_limit import create_memory_cgroup
+from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
 
 pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(120)]
 

@@ -13,7 +13,12 @@ from etcd_resize.etcd.tuning import build_settings_for_many_clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
-from tests.support.etcd import EtcdProcess, build_etcd_environment, require_etcd, wait_for_healthy_cluster
+from tests.support.processes.etcd import (
+    EtcdProcess,
+    build_etcd_environment,
+    require_etcd,
+    wait_for_healthy_cluster,
+)
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 

@@ -11,10 +11,10 @@ import pytest
 from etcd_resize.engine.stack import Stack
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.membership import HEALTH_KEY, format_hex_id
-from tests.support.etcd import UnmanagedCluster
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_clock import FakeClock
-from tests.support.process_stack import create_services_for_cluster
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.processes.etcd import UnmanagedCluster
+from tests.support.processes.process_stack import create_services_for_cluster
 
 pytestmark = pytest.mark.integration
 

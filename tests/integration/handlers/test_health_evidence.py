@@ -17,9 +17,9 @@ from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.membership import build_peer_url, parse_host
 from etcd_resize.planning.health.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
-from tests.support.etcd import UnmanagedCluster
-from tests.support.events import STATE_PREFIX
-from tests.support.process_stack import create_services_for_cluster
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.processes.etcd import UnmanagedCluster
+from tests.support.processes.process_stack import create_services_for_cluster
 
 pytestmark = pytest.mark.integration
 

@@ -20,7 +20,7 @@ from etcd_resize.handlers.snapshot_check import Limits
 from etcd_resize.model.membership import User
 from etcd_resize.planning.users import compute_usage_by_prefix
 from playground.host import tools
-from tests.support.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
 pytestmark = pytest.mark.integration
 

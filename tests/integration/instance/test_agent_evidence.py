@@ -18,8 +18,8 @@ from etcd_resize.instance.agent import build_join_command
 from etcd_resize.model.specs import READY, InstanceStatus
 from etcd_resize.planning.recovery.sources import indicates_damaged_data
 from playground.host.waiting import wait_until
-from tests.support.addresses import find_free_port
-from tests.support.fake_instance import (
+from tests.support.fakes.in_process_proxy import create_proxy_client
+from tests.support.fakes.instance import (
     BUCKET_URL,
     IDENTITY,
     JOIN_COMMAND,
@@ -29,10 +29,10 @@ from tests.support.fake_instance import (
     send_signed_command,
     serve_agent,
 )
-from tests.support.in_process_proxy import create_proxy_client
-from tests.support.recovery_member import RecoveryMember, serve_folder
-from tests.support.snapshots import build_snapshot
-from tests.support.tls import Issuer, convert_crl_to_der
+from tests.support.fakes.snapshots import build_snapshot
+from tests.support.processes.addresses import find_free_port
+from tests.support.processes.recovery_member import RecoveryMember, serve_folder
+from tests.support.processes.tls import Issuer, convert_crl_to_der
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

@@ -23,9 +23,14 @@ from playground.machines.network import Network
 from tests.integration.instance import test_coreos_cloudinit as coreos
 from tests.integration.instance import test_ignition_boot as ignition
 from tests.integration.instance.test_cloud_init import build_release_archive
-from tests.support.join_scenario import RECOVERY_TOKEN, TIMEOUT_SECONDS, HostCluster, run_host_cluster
-from tests.support.loop_disk import LoopDisk, mount_loop_disk
-from tests.support.tls import generate_key_pair
+from tests.support.machines.join_scenario import (
+    RECOVERY_TOKEN,
+    TIMEOUT_SECONDS,
+    HostCluster,
+    run_host_cluster,
+)
+from tests.support.machines.loop_disk import LoopDisk, mount_loop_disk
+from tests.support.processes.tls import generate_key_pair
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

@@ -19,11 +19,11 @@ from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_joi
 from etcd_resize.model.membership import User
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.bare_restore import RestorableEtcd
-from tests.support.containers import is_member_healthy
-from tests.support.etcd import require_etcd
-from tests.support.patroni import FAST_LOOP_SETTINGS, PATRONI_VERSION_PARAMS, Node, Settings
-from tests.support.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
+from tests.support.machines.containers import is_member_healthy
+from tests.support.patroni.servers import FAST_LOOP_SETTINGS, PATRONI_VERSION_PARAMS, Node, Settings
+from tests.support.processes.bare_restore import RestorableEtcd
+from tests.support.processes.etcd import require_etcd
+from tests.support.processes.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

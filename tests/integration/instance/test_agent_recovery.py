@@ -19,9 +19,9 @@ from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_joi
 from etcd_resize.instance.instance_files import RUNTIME_DIR
 from playground.host.waiting import wait_until
 from playground.machines import machines
-from tests.support import in_process_proxy
-from tests.support.membership_changes import add_learner_with_retries, promote_with_retries
-from tests.support.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
+from tests.support.fakes import in_process_proxy
+from tests.support.processes.membership_changes import add_learner_with_retries, promote_with_retries
+from tests.support.processes.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

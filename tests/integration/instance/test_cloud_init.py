@@ -40,10 +40,15 @@ from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, images, rootfs
 from playground.machines.network import Network
-from tests.support.containers import render_single_member_user_data
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import require_etcd
-from tests.support.join_scenario import RECOVERY_TOKEN, HostCluster, check_member_lifecycle, run_host_cluster
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.machines.containers import render_single_member_user_data
+from tests.support.machines.join_scenario import (
+    RECOVERY_TOKEN,
+    HostCluster,
+    check_member_lifecycle,
+    run_host_cluster,
+)
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from playground.machines.network import Network
-from tests.support import boot_outcomes
-from tests.support.boot_outcomes import ENCODED_KEY, HEALTHY, TIMEOUT_SECONDS, SingleMemberInstance
-from tests.support.user_documents import (
+from tests.support.machines import boot_outcomes
+from tests.support.machines.boot_outcomes import ENCODED_KEY, HEALTHY, TIMEOUT_SECONDS, SingleMemberInstance
+from tests.support.machines.user_documents import (
     ACCEPTED_DOCUMENTS,
     REJECTED_DOCUMENTS,
     RUNS_ETCD_DOCUMENT,

@@ -2,7 +2,7 @@
 
 No CoreOS image is available here. The machines run Debian 13 with its real systemd, and CoreOS's ``etcd2.service``
 with a real etcd. coreos-cloudinit runs at every boot. The tests use the program on the PATH if there is one.
-Otherwise they use ``tests/support/coreos.py``, because no package provides the program.
+Otherwise they use ``tests/support/machines/coreos.py``, because no package provides the program.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from etcd_resize.instance.coreos_cloudinit import FETCHED_SCRIPT_PATH, RESTORE_D
 from etcd_resize.model.specs import FAILED
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, network, rootfs
-from tests.support import coreos, join_scenario
-from tests.support.etcd import require_etcd
-from tests.support.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.machines import coreos, join_scenario
+from tests.support.processes.etcd import require_etcd
 from tests.unit.instance.test_coreos_cloudinit import ORIGINAL_USER_DATA, render_coreos_script
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]

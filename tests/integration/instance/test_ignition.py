@@ -24,7 +24,7 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, ignition, instance_files
 from etcd_resize.instance.instance_files import PROFILE_PATH
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
-from tests.support.ignition import (
+from tests.support.machines.ignition import (
     BASE_DOCUMENT,
     FEDORA_SPEC,
     FLATCAR_SPEC,

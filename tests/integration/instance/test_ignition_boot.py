@@ -21,9 +21,9 @@ from playground.host import tools
 from playground.machines import rootfs
 from playground.machines.containers import Container
 from playground.machines.network import Network
-from tests.support import join_scenario
-from tests.support.etcd import require_etcd
-from tests.support.ignition import FEDORA_SPEC, FLATCAR_UNIT, IgnitionMachine, require_podman_program
+from tests.support.machines import join_scenario
+from tests.support.machines.ignition import FEDORA_SPEC, FLATCAR_UNIT, IgnitionMachine, require_podman_program
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

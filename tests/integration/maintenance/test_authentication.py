@@ -23,14 +23,14 @@ from etcd_resize.model.records import ManagedMember, State, StoredSettings
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import has_healthy_voters
-from tests.support import events
-from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import EtcdProcess
-from tests.support.fake_aws import FakeInstances, FakeSecrets
-from tests.support.fake_bucket import FakeBucket
-from tests.support.process_stack import create_services_with_fake_aws
-from tests.support.tls import Issuer
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.fakes import events
+from tests.support.fakes.aws import FakeInstances, FakeSecrets
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
+from tests.support.processes.etcd import EtcdProcess
+from tests.support.processes.process_stack import create_services_with_fake_aws
+from tests.support.processes.tls import Issuer
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

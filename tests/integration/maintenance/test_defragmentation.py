@@ -17,10 +17,15 @@ from etcd_resize.etcd.key_values import measure_live_data, read_key_page
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
 from etcd_resize.model.specs import MemberSpec
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, wait_for_healthy_cluster
-from tests.support.events import STATE_PREFIX
-from tests.support.process_stack import create_services_for_cluster
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.processes.etcd import (
+    EtcdProcess,
+    UnmanagedCluster,
+    build_etcd_environment,
+    wait_for_healthy_cluster,
+)
+from tests.support.processes.process_stack import create_services_for_cluster
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 

@@ -17,7 +17,7 @@ from etcd_resize.model.membership import CLIENT_PORT, HEALTH_KEY
 from etcd_resize.planning.adoption import compute_client_traffic
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
-from tests.support.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
 
 @pytest.mark.parametrize("version", SUPPORTED_ETCD_VERSIONS)

@@ -14,14 +14,14 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
-from tests.support.etcd import (
+from tests.support.processes.etcd import (
     EtcdProcess,
     build_etcd_environment,
     read_cluster_view,
     require_etcd,
     wait_for_healthy_cluster,
 )
-from tests.support.process_stack import ProcessStack
+from tests.support.processes.process_stack import ProcessStack
 
 pytestmark = pytest.mark.integration
 

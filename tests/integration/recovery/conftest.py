@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bare_restore import RestorableEtcd
-from tests.support.patroni_site import Site
+from tests.support.patroni.patroni_site import Site
+from tests.support.processes.bare_restore import RestorableEtcd
 
 
 @pytest.fixture

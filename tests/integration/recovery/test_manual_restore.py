@@ -12,8 +12,13 @@ import pytest
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
 from etcd_resize.model.membership import Identity, build_client_url, build_peer_url
 from etcd_resize.model.specs import MemberSpec
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, wait_for_healthy_cluster
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.processes.etcd import (
+    EtcdProcess,
+    UnmanagedCluster,
+    build_etcd_environment,
+    wait_for_healthy_cluster,
+)
 
 pytestmark = pytest.mark.integration
 

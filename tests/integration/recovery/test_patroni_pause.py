@@ -14,9 +14,9 @@ from etcd_resize.handlers.etcd_proxy import read_cluster_status_and_test_voters
 from etcd_resize.model.membership import HEALTH_KEY, User
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.bare_restore import RestorableEtcd
-from tests.support.patroni_pair import PatroniPair
-from tests.support.patroni_site import Site, format_steps_after, run_for_each
+from tests.support.patroni.patroni_pair import PatroniPair
+from tests.support.patroni.patroni_site import Site, format_steps_after, run_for_each
+from tests.support.processes.bare_restore import RestorableEtcd
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 

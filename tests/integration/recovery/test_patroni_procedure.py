@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from tests.support.bare_restore import preview_recovery
-from tests.support.patroni_operator import InsufficientEvidence
-from tests.support.patroni_scenarios import Case, Scenario, list_possible_cases, select_pairwise
-from tests.support.patroni_site import Site, format_steps_after, format_steps_before, run_for_each
+from tests.support.patroni.patroni_operator import InsufficientEvidence
+from tests.support.patroni.patroni_scenarios import Case, Scenario, list_possible_cases, select_pairwise
+from tests.support.patroni.patroni_site import Site, format_steps_after, format_steps_before, run_for_each
+from tests.support.processes.bare_restore import preview_recovery
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 

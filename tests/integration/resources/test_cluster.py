@@ -11,8 +11,8 @@ import pytest
 from etcd_resize.etcd.client import EtcdClient
 from playground.host.waiting import wait_until
 from playground.machines import machines
-from tests.support.etcd import read_cluster_view, wait_for_healthy_cluster
-from tests.support.process_stack import ProcessStack
+from tests.support.processes.etcd import read_cluster_view, wait_for_healthy_cluster
+from tests.support.processes.process_stack import ProcessStack
 
 pytestmark = pytest.mark.integration
 

@@ -17,14 +17,14 @@ import pytest
 from etcd_resize.model.membership import Identity, build_client_url, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
-from tests.support.addresses import find_free_port
-from tests.support.etcd import (
+from tests.support.processes.addresses import find_free_port
+from tests.support.processes.etcd import (
     EtcdProcess,
     build_etcd_environment,
     read_cluster_view,
     wait_for_healthy_cluster,
 )
-from tests.support.process_stack import ProcessStack
+from tests.support.processes.process_stack import ProcessStack
 
 pytestmark = pytest.mark.integration
 

@@ -33,13 +33,13 @@ from playground.load.writer import KeySequence, Writer, WriteStatistics, find_lo
 from playground.machines import network, rootfs
 from playground.machines.machines import BootConditions
 from playground.machines.process_machine import ProcessMachine
-from tests.support import events
-from tests.support.etcd import read_cluster_view, require_etcd
-from tests.support.fake_aws import FakeInstances
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_cloudformation import get_entry_address, get_entry_instance
-from tests.support.process_stack import ProcessStack, create_services_with_fake_aws
+from tests.support.fakes import events
+from tests.support.fakes.aws import FakeInstances
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance
+from tests.support.processes.etcd import read_cluster_view, require_etcd
+from tests.support.processes.process_stack import ProcessStack, create_services_with_fake_aws
 
 pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(120)]
 

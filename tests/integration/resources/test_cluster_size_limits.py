@@ -12,8 +12,8 @@ import pytest
 
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from tests.support.etcd import wait_for_healthy_cluster
-from tests.support.process_stack import ProcessStack
+from tests.support.processes.etcd import wait_for_healthy_cluster
+from tests.support.processes.process_stack import ProcessStack
 
 pytestmark = [pytest.mark.ci, pytest.mark.integration]
 

@@ -16,8 +16,8 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import fetch_http_page
 from etcd_resize.model.membership import HEALTH_KEY
-from tests.support.etcd import ETCD_VERSION_PARAMS, read_cluster_view, require_etcd
-from tests.support.installers import (
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, read_cluster_view, require_etcd
+from tests.support.processes.installers import (
     IS_CA,
     KUBESPRAY,
     PERCONA,
@@ -28,7 +28,7 @@ from tests.support.installers import (
     issue_certificate,
     write_revocation_list,
 )
-from tests.support.process_stack import ProcessStack
+from tests.support.processes.process_stack import ProcessStack
 
 LOGIN = {"EtcdUser": "root", "EtcdPasswordSecret": "password"}
 CA_LOCATION = "theirs/authority.json"

@@ -9,7 +9,7 @@ import pytest
 
 from playground.host.tools import ROOT
 from tests.playground.stack_client import StackClient
-from tests.support.sam_uploads import list_uploaded_objects
+from tests.support.stacks.sam_uploads import list_uploaded_objects
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 

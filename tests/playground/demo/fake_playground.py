@@ -11,10 +11,10 @@ from etcd_resize.model.membership import Identity
 from playground.client.account import DeploymentResult
 from playground.host.journal import Journal
 from playground.machines.machines import Machine
-from tests.support import events
-from tests.support.etcd import read_cluster_view
-from tests.support.fake_cloudformation import get_entry_address, get_entry_instance, get_entry_name
-from tests.support.process_stack import ProcessStack
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance, get_entry_name
+from tests.support.processes.etcd import read_cluster_view
+from tests.support.processes.process_stack import ProcessStack
 
 FAILED_DEPLOY_OUTPUT = "Deploying\n\nError: the change set cannot be made\n\nSee a web page\n"
 

@@ -16,7 +16,7 @@ from playground.demo.__main__ import Options, choose_upgrade_versions, main, par
 from playground.demo.steps import DEFAULT_SIZES, find_longest_upgrade_path, plan_demo_steps
 from playground.host import tools
 from playground.machines import images
-from tests.support.etcd import require_etcd
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = pytest.mark.usefixtures("own_signals")
 

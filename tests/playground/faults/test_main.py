@@ -10,8 +10,8 @@ import pytest
 
 from playground.faults.__main__ import main
 from playground.host import tools
-from tests.support.addresses import FAULTS_NETWORK, find_free_port
-from tests.support.doc_pages import read_commands_inline
+from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.processes.addresses import FAULTS_NETWORK, find_free_port
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(420)]
 

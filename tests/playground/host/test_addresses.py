@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from playground.host import addresses
-from tests.support.addresses import COMMAND_NETWORK
+from tests.support.processes.addresses import COMMAND_NETWORK
 
 
 def test_listen_skips_ports_in_use_and_fails_if_none_is_free() -> None:

@@ -17,7 +17,7 @@ from playground.load.bulk import (
 )
 from playground.load.connections import Connections, NoResponseError
 from playground.load.writer import KeySequence, find_lost_writes
-from tests.support.etcd import UnmanagedCluster
+from tests.support.processes.etcd import UnmanagedCluster
 
 PAIRS = [(b"a", b"1"), (b"ab", b"2")]
 

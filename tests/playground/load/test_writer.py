@@ -11,7 +11,7 @@ from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.observer import Observer
 from playground.load.writer import KeySequence, Writer, WriterTiming, count_keys_per_member, find_lost_writes
-from tests.support.etcd import UnmanagedCluster
+from tests.support.processes.etcd import UnmanagedCluster
 
 pytestmark = pytest.mark.integration
 

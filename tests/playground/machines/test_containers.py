@@ -30,17 +30,17 @@ from playground.machines.containers import Container
 from playground.machines.machines import Machine, MachineError
 from tests.playground.machines.test_machines import list_machine_events
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
-from tests.support.addresses import CONTAINERS_NETWORK, KILLED_PLAYGROUND_NETWORK, find_free_port
-from tests.support.containers import (
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.machines.containers import (
     compute_boot_timeout,
     find_leftovers,
     is_member_healthy,
     render_default_single_member_user_data,
     require_containers,
 )
-from tests.support.doc_pages import read_command_blocks
-from tests.support.etcd import read_cluster_view
-from tests.support.permissions import ADMINISTRATOR_POLICY, create_role
+from tests.support.processes.addresses import CONTAINERS_NETWORK, KILLED_PLAYGROUND_NETWORK, find_free_port
+from tests.support.processes.etcd import read_cluster_view
+from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 
 pytestmark = [
     pytest.mark.ci,

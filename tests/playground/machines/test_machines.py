@@ -15,8 +15,8 @@ from botocore.exceptions import ClientError
 
 from playground.machines.machines import Machine
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient, encode_user_data_parameter
-from tests.support.addresses import PLAYGROUND_NETWORK
-from tests.support.containers import is_member_healthy
+from tests.support.machines.containers import is_member_healthy
+from tests.support.processes.addresses import PLAYGROUND_NETWORK
 
 pytestmark = pytest.mark.stack
 

@@ -18,7 +18,7 @@ from playground.machines import containers, machines, network
 from playground.machines.machines import BootConditions, LaunchSpec
 from playground.machines.process_machine import EtcdUnitState, ProcessMachine
 from playground.machines.systemd import Unit
-from tests.support.containers import (
+from tests.support.machines.containers import (
     is_member_healthy,
     render_default_single_member_user_data,
     require_containers,

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
-from tests.support.permissions import create_client, create_role
+from tests.support.stacks.permissions import create_client, create_role
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(120)]
 

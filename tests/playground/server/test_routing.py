@@ -16,7 +16,7 @@ from playground.host.waiting import wait_until
 from playground.machines.machines import Reachability
 from playground.machines.process_machine import simulate_download_error_if_unreachable
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
-from tests.support.permissions import ADMINISTRATOR_POLICY, create_role
+from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 
 pytestmark = pytest.mark.stack
 

@@ -9,7 +9,7 @@ import pytest
 
 from playground.host.waiting import wait_until
 from tests.playground.stack_client import StackClient
-from tests.support.dns_lookup import resolve_records
+from tests.support.stacks.dns_lookup import resolve_records
 
 pytestmark = pytest.mark.stack
 

@@ -40,7 +40,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
-from tests.support.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
+from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
 DESIRED_MEMBER = DesiredMember(MEMBER, "i-0123456789abcdef0")

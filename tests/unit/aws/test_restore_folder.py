@@ -15,7 +15,7 @@ from etcd_resize.aws import restore_folder
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.snapshots import build_snapshot
+from tests.support.fakes.snapshots import build_snapshot
 
 KEY = "etcd/restore/a.db"
 ORDERS = PatroniCluster("/service/orders/", "7000000001", "{}")

@@ -19,9 +19,9 @@ from etcd_resize.errors import EtcdResizeError, Missing, Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import CRL_ETCD_KEY
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.stack import FakeStack
 
 IDENTITY = Identity("etcd", "etcd-9", "10.0.0.9")
 

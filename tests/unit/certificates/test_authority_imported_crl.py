@@ -14,10 +14,10 @@ from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
-from tests.support.installers import IS_CA, issue_certificate
-from tests.support.tls import generate_key_pair
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.processes.installers import IS_CA, issue_certificate
+from tests.support.processes.tls import generate_key_pair
 
 NOW = time.time()
 CA = pki.create_ca("theirs", NOW)

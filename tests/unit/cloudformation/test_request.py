@@ -24,8 +24,8 @@ from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import ETCD_OPTIONS
 from scripts.interface import files
-from tests.support import events
-from tests.support.events import build_cluster_properties, build_event, build_member_properties
+from tests.support.fakes import events
+from tests.support.fakes.events import build_cluster_properties, build_event, build_member_properties
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 DESIRED_MEMBER = "etcd-1@10.0.0.1/i-0123456789abcdef0"

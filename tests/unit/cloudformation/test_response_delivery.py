@@ -9,7 +9,7 @@ from http.client import InvalidURL
 import pytest
 
 from etcd_resize.cloudformation import response
-from tests.support.fake_clock import FakeClock
+from tests.support.fakes.clock import FakeClock
 
 SECRET = "X-Amz-Signature=0123456789abcdef"  # noqa: S105 — what must never be in a log
 URL = f"https://answers.invalid/answer?{SECRET}"

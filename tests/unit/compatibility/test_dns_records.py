@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.handlers import network
-from tests.support.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
+from tests.support.fakes.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
 
 
 def list_record_owners(answer: network.ResourceResponse) -> list[str]:

@@ -11,9 +11,9 @@ from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE, VOTER_RESOU
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord
-from tests.support import events
-from tests.support.fake_etcd import FakeCluster
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.etcd import FakeCluster
+from tests.support.fakes.stack import FakeStack
 
 LEGACY_RESPONSE = {
     "ClientURL": "http://{}:2379",

@@ -12,11 +12,11 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.membership import Member
-from tests.support import events
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
-from tests.support.installers import IS_CA, issue_certificate
+from tests.support.fakes import events
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.stack import FakeStack
+from tests.support.processes.installers import IS_CA, issue_certificate
 
 LOCATION, OWN_CA = "theirs/authority.json", "etcd/pki/authority"
 SETTINGS = {"Tls": "on", "ExistingTlsBucketKey": LOCATION, "Replacements": " ".join(["blue"] * 8)}

@@ -16,11 +16,11 @@ from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Credentials, User
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import FakeCluster, FakeGateway
-from tests.support.fake_stack import FakeStack
-from tests.support.in_process_proxy import create_invoker
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.in_process_proxy import create_invoker
+from tests.support.fakes.stack import FakeStack
 
 OPERATIONS = [*("add_learner", "promote", "remove", "move_leader"), "copy", "order", "view", "ask"]
 

@@ -29,12 +29,12 @@ from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.subcommands import status as status_command
-from tests.support.events import STATE_PREFIX
-from tests.support.failure_scenarios import MonitoredStack, format_problems
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_etcd import SERVING
-from tests.support.fake_stack import FakeStack
-from tests.support.situations import format_headline, parse_situation
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.etcd import SERVING
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import MonitoredStack, format_problems
+from tests.support.fakes.situations import format_headline, parse_situation
+from tests.support.fakes.stack import FakeStack
 
 QUOTA_BYTES = int(ETCD_DEFAULTS["QuotaBackendBytes"])
 

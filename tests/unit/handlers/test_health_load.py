@@ -13,7 +13,7 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import InstanceStatus
-from tests.support.failure_scenarios import MonitoredStack
+from tests.support.fakes.failure_scenarios import MonitoredStack
 
 GIB = 1024**3
 LIVE_DATA, SAMPLE = LiveData(1, 1, 100), CpuSample(90, 500)

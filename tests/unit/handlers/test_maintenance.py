@@ -16,10 +16,10 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User
 from etcd_resize.planning import housekeeping
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import SERVING
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.etcd import SERVING
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stack import FakeStack
 
 
 class MaintainedCluster:

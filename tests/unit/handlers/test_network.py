@@ -13,8 +13,8 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from etcd_resize.resources.settings import find_internet_dependency
-from tests.support.fake_stack import FakeStack
-from tests.support.network_defaults import FakeEc2, send_defaults_event
+from tests.support.fakes.network_defaults import FakeEc2, send_defaults_event
+from tests.support.fakes.stack import FakeStack
 
 
 @pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])

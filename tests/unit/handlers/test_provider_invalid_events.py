@@ -25,15 +25,15 @@ from etcd_resize.cloudformation.request import (
 from etcd_resize.cloudformation.response import MAX_RESPONSE_BYTES
 from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest
 from etcd_resize.model.membership import Identity
-from tests.support import events
-from tests.support.events import (
+from tests.support.fakes import events
+from tests.support.fakes.events import (
     FUNCTION_ARN,
     STACK_ID,
     build_cluster_properties,
     build_event,
     build_member_properties,
 )
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 EVENT_COUNT = 50 * settings().max_examples
 SECRET = "X-Amz-Signature=0123456789abcdef"  # noqa: S105 — what must never be in a log

@@ -19,10 +19,10 @@ from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
 from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
 from etcd_resize.planning import check_memory, housekeeping
-from tests.support.events import STATE_PREFIX
-from tests.support.failure_scenarios import format_problems
-from tests.support.fake_etcd import SERVING
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.etcd import SERVING
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import format_problems
+from tests.support.fakes.stack import FakeStack
 
 MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7, hash=1234, compact_revision=50)
 MAX_CHECK_AGE_SECONDS = MAX_CHECK_AGE_HOURS * 3600.0

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance import agent
-from tests.support.addresses import find_free_port
-from tests.support.fake_instance import FakeInstance, serve_agent
+from tests.support.fakes.instance import FakeInstance, serve_agent
+from tests.support.processes.addresses import find_free_port
 
 
 @pytest.fixture

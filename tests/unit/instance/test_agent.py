@@ -13,9 +13,9 @@ from etcd_resize.instance import agent
 from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.model.specs import FAILED, INSTALLING, READY, UNREACHABLE
 from playground.host.waiting import wait_until
-from tests.support.addresses import find_free_port
-from tests.support.fake_instance import IDENTITY, JOIN_COMMAND, FakeInstance, fetch_status
-from tests.support.snapshots import build_snapshot
+from tests.support.fakes.instance import IDENTITY, JOIN_COMMAND, FakeInstance, fetch_status
+from tests.support.fakes.snapshots import build_snapshot
+from tests.support.processes.addresses import find_free_port
 
 
 def test_agent_reports_installation_state(instance: FakeInstance) -> None:

@@ -12,7 +12,7 @@ from etcd_resize.instance.agent import AgentClient
 from etcd_resize.instance.agent_status import parse_cpu_sample
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.load import CpuSample
-from tests.support.fake_instance import IDENTITY, FakeInstance
+from tests.support.fakes.instance import IDENTITY, FakeInstance
 
 
 @pytest.mark.parametrize(

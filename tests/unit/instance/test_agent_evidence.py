@@ -12,8 +12,8 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.model.specs import UNKNOWN
-from tests.support.fake_instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
-from tests.support.in_process_proxy import create_proxy_client
+from tests.support.fakes.in_process_proxy import create_proxy_client
+from tests.support.fakes.instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
 
 LOG_URL = f"{BUCKET_URL}_logs/etcd/etcd-1.gz?X-Amz-Signature=secret"
 HELP_TEXT = "Usage:\n" + "  --a-flag ''\n    Run the stateless etcd v3 gRPC L7 reverse proxy.\n" * 400

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command
-from tests.support.fake_instance import install_agent
+from tests.support.fakes.instance import install_agent
 
 INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
 POWER_LOSS_STUB = """#!/bin/sh

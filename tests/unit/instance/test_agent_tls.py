@@ -19,7 +19,8 @@ from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.membership import Credentials
 from playground.host.waiting import wait_until
 from scripts.interface.files import list_release_archives
-from tests.support.fake_instance import (
+from tests.support.fakes.in_process_proxy import create_proxy_client
+from tests.support.fakes.instance import (
     BUCKET_URL,
     IDENTITY,
     JOIN_COMMAND,
@@ -28,8 +29,7 @@ from tests.support.fake_instance import (
     fetch_status,
     send_signed_command,
 )
-from tests.support.in_process_proxy import create_proxy_client
-from tests.support.tls import EXPIRED_SIGNING_TIME, generate_key_pair
+from tests.support.processes.tls import EXPIRED_SIGNING_TIME, generate_key_pair
 
 NOW = time.time()
 YEAR_SECONDS = 365 * 86400

@@ -28,7 +28,7 @@ from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
-from tests.support.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd", settings=DEFAULT_TUNING_VARIABLES)
 RELEASE = ReleaseArchive("https://mirror/etcd-v3.5.30-linux-{arch}.tar.gz", ("5" * 64, "6" * 64))

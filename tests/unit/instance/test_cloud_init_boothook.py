@@ -12,7 +12,7 @@ import pytest
 from etcd_resize.instance.cloud_init import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
-from tests.support.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
 
 DEFAULTS = (("ETCD_SNAPSHOT_COUNT", "200"), ("ETCD_FEATURE_GATES", "CompactHashCheck=true"))
 SPEC = MemberSpec(

@@ -17,7 +17,7 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import ignition, instance_files
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
-from tests.support.ignition import BASE_DOCUMENT, FEDORA_SPEC, FLATCAR_SPEC
+from tests.support.machines.ignition import BASE_DOCUMENT, FEDORA_SPEC, FLATCAR_SPEC
 
 STACK_DROP_IN = "99-etcd-resize.conf"
 MAX_MESSAGE_LENGTH = 240

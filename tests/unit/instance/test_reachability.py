@@ -8,7 +8,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.instance import reachability as internet
-from tests.support.addresses import find_free_port
+from tests.support.processes.addresses import find_free_port
 
 URL = "https://github.com/etcd-io/etcd/releases/download/v3.6.17/etcd-v3.6.17-linux-{arch}.tar.gz"
 

@@ -22,10 +22,10 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning import clients
 from etcd_resize.planning.users import UserAccount
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_stack import FakeStack
-from tests.support.situations import format_headline
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.situations import format_headline
+from tests.support.fakes.stack import FakeStack
 from tests.unit.maintenance.test_offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
 from tests.unit.maintenance.test_renewal import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
 from tests.unit.resources.test_cluster_crashes import CrashInjector, Killed

@@ -15,10 +15,10 @@ from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import Outage, StackDescription
-from tests.support.events import STATE_PREFIX
-from tests.support.failure_scenarios import format_problems
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import format_problems
+from tests.support.fakes.stack import FakeStack
 
 HEAL_AFTER_SECONDS = 600.0
 INSTANCE_OF = "the instance of"

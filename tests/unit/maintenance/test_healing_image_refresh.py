@@ -17,10 +17,10 @@ from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import RefreshRecord, StackDescription
 from etcd_resize.planning.replacement import is_in_refresh_window
-from tests.support.events import STATE_PREFIX
-from tests.support.failure_scenarios import format_problems
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import format_problems
+from tests.support.fakes.stack import FakeStack
 
 DAY_SECONDS = 86400.0
 START_GRACE_HOURS = 0.02

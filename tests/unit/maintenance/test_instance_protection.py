@@ -9,8 +9,8 @@ import pytest
 from etcd_resize.handlers import provider
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stack import FakeStack
 
 
 def create_cluster_with_unprotected_instance() -> tuple[FakeStack, str]:

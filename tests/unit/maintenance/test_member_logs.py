@@ -17,7 +17,7 @@ from etcd_resize.model import log_keys
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import LEGACY_PROTOCOL, READY, SIGNED_PROTOCOL, UNKNOWN, InstanceStatus
 from etcd_resize_cli.release_files import load_template
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 
 @pytest.fixture

@@ -17,11 +17,11 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.events import STATE_PREFIX
-from tests.support.failure_scenarios import format_problems
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import format_problems
+from tests.support.fakes.stack import FakeStack
 
 COPY_PREFIX = "000000000000/eu-west-1/etcd/"
 HOUR_SECONDS = 3600.0

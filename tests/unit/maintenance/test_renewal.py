@@ -17,10 +17,10 @@ from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeMachine
-from tests.support.tls import Issuer
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stack import FakeMachine
+from tests.support.processes.tls import Issuer
 from tests.unit.resources.test_cluster_crashes import CrashableStack, CrashInjector, Killed
 
 DAY_SECONDS = 86400

@@ -14,7 +14,7 @@ from etcd_resize.planning.existing_cluster import NewMemberSettings, find_join_o
 from etcd_resize.planning.housekeeping import plan_auto_defragmentation
 from etcd_resize.planning.rules import Progress
 from playground.host.tools import ROOT
-from tests.support.installers import INSTALLERS
+from tests.support.processes.installers import INSTALLERS
 
 SETTINGS = NewMemberSettings(tls=False, client_cert_auth=True, quota=1000, volume_gib=20)
 PROBE = PortProbe("http://10.9.0.1:2379", "accepted", has_authentication=False)

@@ -25,8 +25,8 @@ from etcd_resize.planning.replacement import (
     format_replace_one_output,
 )
 from etcd_resize.resources import settings
-from tests.support import events
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.stack import FakeStack
 
 BLUE, GREEN = ["blue"] * 7, ["green"] * 7
 UPDATE_OUTCOMES = st.sampled_from(["succeeds", "succeeds", "fails", "fails early", "is cancelled"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.failure_scenarios import MonitoredStack
+from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.unit.maintenance.test_client_certificates import invoke_action
 
 
@@ -30,7 +30,7 @@ def test_leadership_goes_to_the_member_that_reaches_all_others(cut: tuple[int, i
 
 
 def test_cluster_whose_links_cannot_be_observed_still_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.support.fake_etcd.FakeGateway.fetch_metrics", lambda *_: {})
+    monkeypatch.setattr("tests.support.fakes.etcd.FakeGateway.fetch_metrics", lambda *_: {})
     world = create_cluster(3, 3)
     world.resize(2)
     assert world.list_member_names() == ["etcd-1", "etcd-2"]

@@ -12,14 +12,14 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.recovery.member_data import MemberDataClient
-from tests.support import events
-from tests.support.fake_stack import FakeStack
-from tests.support.recovery_stacks import (
+from tests.support.fakes import events
+from tests.support.fakes.recovery_stacks import (
     create_damaged_stack,
     get_member_machine,
     request_recovery,
     take_fake_snapshot,
 )
+from tests.support.fakes.stack import FakeStack
 
 ORDERS = ("/service/orders/",)
 WITH_PATRONI = LeaseSummary(patroni_prefixes=ORDERS)

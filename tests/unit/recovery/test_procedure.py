@@ -17,15 +17,15 @@ from etcd_resize.model.records import State
 from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.recovery import procedure
 from etcd_resize.recovery.member_data import MemberDataClient
-from tests.support import events
-from tests.support.fake_stack import FakeStack
-from tests.support.recovery_stacks import (
+from tests.support.fakes import events
+from tests.support.fakes.recovery_stacks import (
     SNAPSHOT_URI,
     add_readable_snapshot,
     create_damaged_stack,
     get_member_machine,
     request_recovery,
 )
+from tests.support.fakes.stack import FakeStack
 
 
 def test_survivor_with_newest_data_bootstraps_and_others_join() -> None:

@@ -21,9 +21,8 @@ from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 from etcd_resize.recovery import procedure
 from etcd_resize_cli.repair import confirmation
-from tests.support import events
-from tests.support.fake_stack import FakeStack
-from tests.support.recovery_stacks import (
+from tests.support.fakes import events
+from tests.support.fakes.recovery_stacks import (
     SNAPSHOT_URI,
     add_readable_snapshot,
     create_damaged_stack,
@@ -32,6 +31,7 @@ from tests.support.recovery_stacks import (
     take_fake_snapshot,
     terminate_members,
 )
+from tests.support.fakes.stack import FakeStack
 
 LOCK_LEASES = LeaseSummary(
     2,

@@ -34,8 +34,8 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
-from tests.support.fake_cloudformation import get_entry_instance
-from tests.support.simulated_recovery import (
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
     MEMORY_FAULT_OUTPUT,

@@ -11,9 +11,9 @@ from etcd_resize.errors import Overtaken, Refused, Unanswered
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Plan, Wait
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import FakeGateway
-from tests.support.fake_stack import STABILIZATION_SECONDS, FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.stack import STABILIZATION_SECONDS, FakeStack
 
 
 def test_growth_to_seven_members_boots_instances_in_parallel() -> None:

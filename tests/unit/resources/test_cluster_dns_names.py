@@ -6,8 +6,8 @@ import pytest
 from cryptography import x509
 
 from etcd_resize.errors import InvalidRequest
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.stack import FakeStack
 
 DOMAIN = "etcd.internal"
 ENDPOINTS_BY_NAME = "https://etcd-1.etcd.internal:2379,https://etcd-2.etcd.internal:2379"

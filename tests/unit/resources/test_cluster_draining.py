@@ -11,10 +11,10 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.planning.rules import can_drain_member
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_etcd import FakeCluster, FakeGateway
-from tests.support.fake_stack import DRAIN_SECONDS, FakeMachine, FakeStack
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stack import DRAIN_SECONDS, FakeMachine, FakeStack
 
 
 def grow_and_list_instances(world: FakeStack, size: int) -> list[FakeMachine]:
@@ -194,7 +194,7 @@ def test_defragmentation_stops_if_drained_member_does_not_recover(
     action: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, machines = create_fragmented_cluster()
-    monkeypatch.setattr("tests.support.fake_stack.DRAIN_SECONDS", float("inf"))
+    monkeypatch.setattr("tests.support.fakes.stack.DRAIN_SECONDS", float("inf"))
     with pytest.raises(GaveUp, match=r"etcd-2 .* is not healthy.* 300 s"):
         run_defragmentation(world, action)
     assert (

@@ -7,7 +7,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import Forbidden, translate_aws_errors
 from etcd_resize.errors import Refused
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 
 def _raise_access_denied(*_: object) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Missing, Refused
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers import health
 from etcd_resize.model.membership import TLS_PROBLEM_PREFIX, Identity, select_newest_member_list
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, StackDescription
-from tests.support import events
-from tests.support.events import build_event
-from tests.support.fake_cloudformation import get_entry_identity
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_identity
+from tests.support.fakes.events import build_event
+from tests.support.fakes.stack import FakeStack
 
 
 def fail_all_members(world: FakeStack) -> None:

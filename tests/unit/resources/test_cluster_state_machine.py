@@ -25,7 +25,7 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.model.membership import Member, compute_quorum_size
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.stack import FakeStack
 
 MAX_CLUSTER_SIZE = 5
 LAMBDA_ATTEMPTS = 3

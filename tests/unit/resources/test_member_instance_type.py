@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.events import STATE_PREFIX
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stack import FakeStack
 
 
 @pytest.mark.parametrize("instance_type", ["t4g.large", "t4g.micro"])

@@ -11,10 +11,10 @@ from etcd_resize.cloudformation.request import SETTINGS_RESOURCE_TYPE
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Overtaken, Refused
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import ImageDescription
-from tests.support import events
-from tests.support.fake_aws import FakeInstances
-from tests.support.fake_cloudformation import get_entry_identity
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.aws import FakeInstances
+from tests.support.fakes.cloudformation import get_entry_identity
+from tests.support.fakes.stack import FakeStack
 
 
 def test_all_problems_are_listed_in_one_message_and_nothing_is_stored() -> None:

@@ -10,8 +10,8 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member
-from tests.support.failure_scenarios import store_properties
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.failure_scenarios import store_properties
+from tests.support.fakes.stack import FakeStack
 
 OLD_URL, OWN_URL = "http://10.9.0.1:2379", "http://10.0.0.2:2379"
 

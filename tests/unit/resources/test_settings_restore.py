@@ -17,9 +17,9 @@ from etcd_resize.errors import Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_stack import FakeStack
-from tests.support.snapshots import build_snapshot
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.stack import FakeStack
 
 SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
 CHECKSUM = "ab" * 32

@@ -8,8 +8,8 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.rules import find_restore_uri_of_failed_stack
 from etcd_resize.planning.users import find_restored_cluster_login_error
-from tests.support.fake_bucket import FakeBucket
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.stack import FakeStack
 
 SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
 

@@ -35,8 +35,8 @@ from etcd_resize.model.specs import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
 from scripts.interface.files import get_archive_version, list_release_archives
-from tests.support import events
-from tests.support.fake_stack import FakeStack
+from tests.support.fakes import events
+from tests.support.fakes.stack import FakeStack
 
 TEMPLATE = yaml.load((ROOT / "template.yaml").read_text(), TemplateLoader)  # noqa: S506 - It is a safe loader.
 TEMPLATE_DEFAULTS = {name: str(spec.get("Default", "")) for name, spec in TEMPLATE["Parameters"].items()}

@@ -37,9 +37,9 @@ from etcd_resize.model.specs import STACK_MANAGED_VARIABLES
 from etcd_resize.planning.check_memory import NEW_STACK_MB
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
-from tests.support import events
-from tests.support.events import DEFAULT_TUNING_VARIABLES, build_event
-from tests.support.permissions import Call, Grant
+from tests.support.fakes import events
+from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, build_event
+from tests.support.stacks.permissions import Call, Grant
 
 PROVIDER_DEPENDENCIES = {
     "Provider": "the function itself",

@@ -12,8 +12,8 @@ from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.failure_scenarios import MonitoredStack, raise_nospace_alarm
-from tests.support.situations import parse_situation
+from tests.support.fakes.failure_scenarios import MonitoredStack, raise_nospace_alarm
+from tests.support.fakes.situations import parse_situation
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

@@ -9,8 +9,8 @@ import pytest
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize_cli.cloud.security_rules import MEMBER_GROUP, Rule
 from etcd_resize_cli.diagnosis.json_status import build_status_document
-from tests.support.failure_scenarios import FAILURE_SCENARIOS, MonitoredStack, build_scenario_report
-from tests.support.situations import parse_situation
+from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, MonitoredStack, build_scenario_report
+from tests.support.fakes.situations import parse_situation
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

@@ -13,7 +13,7 @@ from etcd_resize_cli.diagnosis.checks import ownership
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
-from tests.support.failure_scenarios import build_scenario_report
+from tests.support.fakes.failure_scenarios import build_scenario_report
 
 PARAMETERS = {
     "ClusterSize": "3",

@@ -26,9 +26,9 @@ from etcd_resize_cli.diagnosis.zones.findings import (
     find_zone_failures,
 )
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
-from tests.support.failure_scenarios import MonitoredStack
-from tests.support.situations import parse_situation
-from tests.support.zone_layouts import build_layout
+from tests.support.fakes.failure_scenarios import MonitoredStack
+from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.zone_layouts import build_layout
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 

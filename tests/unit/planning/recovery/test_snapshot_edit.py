@@ -16,7 +16,7 @@ from etcd_resize.planning.recovery.snapshot_edit import (
     plan_snapshot_edit,
     read_and_plan_snapshot_edit,
 )
-from tests.support.snapshots import build_snapshot
+from tests.support.fakes.snapshots import build_snapshot
 
 LOCK, REPLICA, SUBNET = 1, 2, 3
 LEASE_TTLS = {LOCK: 330, REPLICA: 330, SUBNET: 86_400}

@@ -1,0 +1,1 @@
+"""Build, install and read the project as a user who has cloned it would."""

@@ -1,0 +1,1 @@
+"""Simulate AWS, etcd and whole stacks in memory, for unit tests."""

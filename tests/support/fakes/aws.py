@@ -1,0 +1,190 @@
+"""Provide in-memory fakes of EC2, CloudFormation and Secrets Manager for unit tests."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from etcd_resize.aws import Forbidden
+from etcd_resize.errors import NoCapacity, Refused
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.records import StackDescription
+from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
+from tests.support.fakes import events
+
+
+@dataclass
+class FakeInstances:
+    """A fake of EC2. If ``broken`` is set, calls fail with that error message."""
+
+    protected: set[str] = field(default_factory=set)
+    terminated: set[str] = field(default_factory=set)
+    """The instances that CloudFormation has terminated."""
+    foreign_instances: set[str] = field(default_factory=set)
+    """The instances that this stack did not create."""
+    nested: set[str] = field(default_factory=set)
+    """The IDs of the nested stacks that have created the instances."""
+    root_devices: dict[str, str] = field(default_factory=dict)
+    """The root device name by image, for the images that do not use ``/dev/xvda``."""
+    image_size: int = 8
+    image_names: dict[str, str] = field(default_factory=dict)
+    """The names of some images. An image is for x86_64 if its name has ``amd64``, and otherwise for arm64."""
+    owner: str = ""
+    """The account that owns the images."""
+    stopped: set[str] = field(default_factory=set)
+    scheduled_stops: dict[str, str] = field(default_factory=dict)
+    """The time at which AWS will stop an instance, for the instances with such an announcement."""
+    power_actions: list[str] = field(default_factory=list)
+    """The starts and restarts that the function has requested."""
+    zone: str = "us-east-1b"
+    """The availability zone of all instances."""
+    failed_zones: frozenset[str] = frozenset()
+    has_capacity: bool = True
+    broken: str = ""
+
+    def raise_if_broken(self) -> None:
+        if self.broken:
+            raise Refused(self.broken, remedy="")
+
+    def describe_image(self, image: str) -> ImageDescription:
+        self.raise_if_broken()
+        name, root_device = self.image_names.get(image, ""), self.root_devices.get(image, "/dev/xvda")
+        architecture = "x86_64" if "amd64" in name else "arm64"
+        return ImageDescription(root_device, architecture, self.owner, self.image_size, name)
+
+    def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
+        self.raise_if_broken()
+        if member.instance in self.foreign_instances:
+            raise Refused(f"{member.identity.name}: this stack did not create that instance", remedy="")
+
+    def find_stack_ids_of_member_instances(self, provider: str) -> set[str]:
+        self.raise_if_broken()
+        assert provider == events.FUNCTION_ARN
+        return self.nested
+
+    def protect(self, instance: str) -> None:
+        self.raise_if_broken()
+        self.protected.add(instance)
+
+    def unprotect(self, instance: str) -> None:
+        self.raise_if_broken()
+        self.protected.discard(instance)
+
+    def is_protected(self, instance: str) -> bool:
+        return instance in self.protected
+
+    def is_fully_protected(self, instance: str) -> bool:
+        self.raise_if_broken()
+        return instance in self.protected
+
+    def read_last_console_line(self, instance: str) -> str:
+        return f"{instance} login:"
+
+    def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
+        self.raise_if_broken()
+        state = (
+            TERMINATED
+            if instance in self.terminated
+            else "stopped"
+            if instance in self.stopped
+            else "running"
+        )
+        return Ec2Status(state, self.scheduled_stops.get(instance, ""), self.zone)
+
+    def list_failed_zones(self) -> frozenset[str]:
+        self.raise_if_broken()
+        return self.failed_zones
+
+    def start(self, instance: str) -> None:
+        assert self.get_state_and_scheduled_stop(instance).state == "stopped", f"{instance} was started"
+        self.power_actions.append(f"start {instance}")
+        if not self.has_capacity:
+            raise NoCapacity(f"cannot start {instance}: InsufficientInstanceCapacity", remedy="")
+
+    def force_stop(self, instance: str) -> None:
+        self.raise_if_broken()
+        self.power_actions.append(f"stop {instance}")
+        self.stopped.add(instance)
+
+    def reboot(self, instance: str) -> None:
+        assert self.get_state_and_scheduled_stop(instance).state == "running", f"{instance} was restarted"
+        self.power_actions.append(f"restart {instance}")
+
+
+@dataclass
+class FakeImages:
+    """A fake of the image lookup. ``current`` is the image for new members.
+
+    ``dates`` holds the creation time of each image, or None if its owner has withdrawn it. If ``broken`` is set,
+    looking up the newest image fails with that error message.
+    """
+
+    current: str = "ami-0123456789abcdef0"
+    dates: dict[str, float | None] = field(default_factory=dict)
+    broken: str = ""
+
+    def get_newest_image_id(self, stack: str, *, bypass_cache: bool = False) -> str:
+        assert stack == "etcd", bypass_cache
+        if self.broken:
+            raise Refused(self.broken, remedy="")
+        return self.current
+
+    def get_creation_time(self, image: str) -> float | None:
+        return self.dates.get(image, 1.0)
+
+
+@dataclass
+class FakeStacks:
+    """A fake of CloudFormation's API. If ``broken`` is set, updates fail with that error message."""
+
+    stack: StackDescription = field(
+        default_factory=lambda: StackDescription(
+            "UPDATE_COMPLETE",
+            "arn:aws:iam::000000000000:role/deployer",
+            parameters={"AutomaticReplacement": ""},
+        )
+    )
+    nested: dict[str, StackDescription] = field(default_factory=dict)
+    """The nested stacks, by ID."""
+    failed: list[Mapping[str, str]] = field(default_factory=list)
+    """The parameters of earlier stacks with this name whose creation failed."""
+    updates: list[dict[str, str]] = field(default_factory=list)
+    broken: str = ""
+
+    def describe(self, name: str) -> StackDescription:
+        if name in self.nested:
+            return self.nested[name]
+        if name not in {"etcd", events.STACK_ID}:
+            raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
+        return self.stack
+
+    def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
+        return self.failed if name == "etcd" else []
+
+    def update_parameters(self, name: str, changed: Mapping[str, str], token: str) -> None:
+        assert name == "etcd"
+        assert re.fullmatch("[a-zA-Z0-9][-a-zA-Z0-9]{0,127}", token)
+        assert not self.stack.status.endswith("_IN_PROGRESS"), "updated while it is in progress"
+        assert all(self.stack.parameters[key] != value for key, value in changed.items()), "no updates"
+        if self.broken:
+            raise Refused(self.broken, remedy="")
+        self.updates.append(dict(changed))
+        self.stack = replace(self.stack, parameters={**self.stack.parameters, **changed})
+
+
+@dataclass
+class FakeSecrets:
+    """A fake of Secrets Manager. ``texts`` holds the secrets by name."""
+
+    texts: dict[str, str] = field(default_factory=dict)
+    denials: int = 0
+    """How many calls are denied before the permission takes effect."""
+
+    def read_password(self, reference: str) -> str:
+        if self.denials:
+            self.denials -= 1
+            raise Forbidden(f"cannot read the secret {reference}: AccessDeniedException", remedy="")
+        if reference not in self.texts:
+            raise Refused(f"cannot read the secret {reference}: ResourceNotFoundException", remedy="")
+        return self.texts[reference]

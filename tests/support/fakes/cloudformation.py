@@ -1,0 +1,243 @@
+"""Simulate CloudFormation for the stack ``etcd``: send the events in order, and roll back after an error.
+
+``tests/stack/test_contract.py`` runs the same tests against this fake and the playground, so that both behave the
+same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from etcd_resize.cloudformation.request import (
+    CLUSTER_RESOURCE_TYPE,
+    MEMBER_RESOURCE_TYPE,
+    SETTINGS_RESOURCE_TYPE,
+    parse_request,
+)
+from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError
+from etcd_resize.handlers import provider
+from etcd_resize.model.membership import Identity
+from playground.client.account import DeploymentResult
+from tests.support.fakes import events
+from tests.support.fakes.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
+from tests.support.fakes.bucket import FakeBucket
+
+
+@dataclass
+class FakeCloudFormation:
+    """A simulated stack. A subclass provides the function's services and defines how instances run."""
+
+    settings: dict[str, str] = field(default_factory=dict)
+    """The settings that differ from ``events.SETTINGS``."""
+    bucket: FakeBucket = field(default_factory=FakeBucket)
+    instances: FakeInstances = field(default_factory=FakeInstances)
+    images: FakeImages = field(default_factory=FakeImages)
+    stacks: FakeStacks = field(default_factory=FakeStacks)
+    secrets: FakeSecrets = field(default_factory=FakeSecrets)
+    member_entries: list[str] = field(default_factory=list)
+    """The stack's desired members. An entry looks like ``etcd-1@10.0.0.5/i-0123456789abcdef0``."""
+    digest: str = ""
+    """The digest of the settings that the function stored last."""
+    install_error: str = ""
+    """The error with which new instances fail to install etcd, or an empty string if they succeed."""
+    budget: float = 800.0
+    """The time in seconds that the function has for one event."""
+    event_summaries: list[str] = field(default_factory=list)
+    """A short summary of each event, and of each start and stop of an instance."""
+
+    # --- Methods that a subclass implements ---
+
+    def create_services(self) -> Services:
+        """Return the services that the function uses to reach AWS, etcd and the instances."""
+        raise NotImplementedError
+
+    def allocate_identity(self, name: str) -> Identity:
+        """Return the identity of a new member with this name, at an unused address."""
+        raise NotImplementedError
+
+    def start_instance(self, identity: Identity, attributes: Attributes) -> str:
+        """Start a member's instance from the attributes of ``Custom::EtcdMember``, and return its member entry."""
+        raise NotImplementedError
+
+    def terminate(self, entry: str) -> None:
+        """Terminate the instance of a member entry, unless it has termination protection."""
+        raise NotImplementedError
+
+    def kill(self, number: int) -> None:
+        """Kill a member's instance, as a power failure would."""
+        raise NotImplementedError
+
+    def restart(self, number: int) -> None:
+        """Start a member's instance again after ``kill``."""
+        raise NotImplementedError
+
+    def list_member_names(self) -> list[str]:
+        """Return the names of the voters, once all of them are healthy."""
+        raise NotImplementedError
+
+    def stack(self) -> Stack:
+        """Return the stack as a function that is invoked now would see it."""
+        return Stack(self.create_services(), events.STATE_PREFIX)
+
+    # --- User actions ---
+
+    def deploy(self, size: int, **parameters: str) -> DeploymentResult:
+        """Create the stack or update its size or settings, roll back after an error, and return the outcome.
+
+        A parameter such as ``Replace2`` gives that member a new instance.
+        """
+        old_entries, old_settings, first_event_index = (
+            self.member_entries,
+            dict(self.settings),
+            len(self.event_summaries),
+        )
+        state = "UPDATE" if old_entries else "CREATE"
+        replaced = [name for name in parameters if name.startswith("Replace")]
+        settings = {name: value for name, value in parameters.items() if name not in replaced}
+        unchanged = {
+            number: entry for number, entry in enumerate(old_entries, 1) if f"Replace{number}" not in replaced
+        }
+        members: list[str] = []
+        try:
+            self.send_settings_event("Update" if self.digest else "Create", ClusterSize=str(size), **settings)
+            members = [
+                unchanged.get(number) or self.create_member(number, old_entries)
+                for number in range(1, size + 1)
+            ]
+            self.reconcile(members)
+        except EtcdResizeError as error:
+            if old_entries:
+                self.roll_back_settings(old_settings)
+                if f"{state.title()} Cluster" in self.event_summaries[first_event_index:]:
+                    self.reconcile(old_entries)
+            self.delete_obsolete_members(members)
+            return _build_deployment(f"{state}_ROLLBACK_COMPLETE", str(error))
+        self.delete_obsolete_members(old_entries)
+        return _build_deployment(f"{state}_COMPLETE")
+
+    def resize(self, size: int, **parameters: str) -> None:
+        """Deploy the stack with the given size, and assert that the deployment succeeds."""
+        deployment = self.deploy(size, **parameters)
+        assert deployment.ok, deployment.reason
+
+    def delete(self) -> None:
+        """Delete the cluster, then its members, and then its settings."""
+        self.send_cluster_event(self.member_entries, action="Delete")
+        old_entries, self.member_entries = self.member_entries, []
+        self.delete_obsolete_members(old_entries)
+        self._send_event(
+            "Delete", SETTINGS_RESOURCE_TYPE, events.SETTINGS | self.settings, events.STATE_PREFIX
+        )
+        self.digest = ""
+
+    def list_termination_protected_members(self) -> list[str]:
+        """Return the names of the members whose instances have termination protection."""
+        names = {get_entry_instance(entry): get_entry_name(entry) for entry in self.member_entries}
+        return sorted(names.get(instance, instance) for instance in self.instances.protected)
+
+    # --- The steps that CloudFormation takes for these actions ---
+
+    def send_settings_event(self, action: str = "Update", **changes: str) -> Attributes:
+        """Apply the changes to the settings, and send an event for the resource ``Settings``."""
+        self.settings = self.settings | changes
+        attributes = self._send_event(
+            action, SETTINGS_RESOURCE_TYPE, events.SETTINGS | self.settings, events.STATE_PREFIX
+        )
+        self.digest = attributes.get("Digest", self.digest)
+        return attributes
+
+    def roll_back_settings(self, settings: dict[str, str]) -> Attributes:
+        """Send the event for the resource ``Settings`` that a rollback to these settings would send."""
+        self.settings, deployed = settings, self.stacks.stack
+        self.stacks.stack = replace(deployed, status="UPDATE_ROLLBACK_IN_PROGRESS")
+        try:
+            return self.send_settings_event()
+        finally:
+            self.stacks.stack = deployed
+
+    def create_member(self, number: int, old_entries: Sequence[str] = ()) -> str:
+        """Send a member's event, start its instance, and return its member entry.
+
+        If ``old_entries`` has a member with this number, the new instance replaces it.
+        """
+        identity = self.allocate_identity(f"etcd-{number}")
+        predecessor = get_entry_identity(old_entries[number - 1]) if number <= len(old_entries) else None
+        attributes = self.send_member_event(identity, "Update" if predecessor else "Create", predecessor)
+        self.event_summaries.append(f"start {number}")
+        return self.start_instance(identity, attributes)
+
+    def send_member_event(
+        self, identity: Identity, action: str = "Create", predecessor: Identity | None = None
+    ) -> Attributes:
+        """Send an event for the resource ``Member``. In an update, the member replaces ``predecessor``."""
+        physical_id = None if action == "Create" else str(predecessor or identity)
+        return self._send_event(
+            action, MEMBER_RESOURCE_TYPE, events.build_member_properties(identity), physical_id
+        )
+
+    def reconcile(self, members: list[str]) -> None:
+        """Send an event for the resource ``Cluster`` with new desired members, and store them if it succeeds."""
+        self.send_cluster_event(members, action="Update" if self.member_entries else "Create")
+        self.member_entries = members
+
+    def send_cluster_event(
+        self, members: Iterable[str], event: str = "", action: str = "Update", budget: float = 0
+    ) -> Attributes:
+        """Send an event for the resource ``Cluster``. Reusing an ``event`` name simulates a retry by Lambda."""
+        properties = events.build_cluster_properties([*members], SettingsDigest=self.digest)
+        return self._send_event(action, CLUSTER_RESOURCE_TYPE, properties, "etcd/cluster", budget, event)
+
+    def delete_obsolete_members(self, entries: Iterable[str]) -> None:
+        """Terminate the instances of the entries that are no longer desired, and delete their member resources."""
+        for entry in entries:
+            if entry not in self.member_entries:
+                identity = get_entry_identity(entry)
+                self.terminate(entry)
+                self.event_summaries.append(f"stop {get_entry_number(entry)}")
+                self.send_member_event(identity, "Delete")
+
+    def dispatch_event(self, event: dict[str, Any], budget: float = 0) -> Attributes:
+        """Pass a raw event to the function, and return the resulting attributes."""
+        return provider.dispatch_request(self.create_services(), parse_request(event), budget or self.budget)
+
+    def _send_event(
+        self,
+        action: str,
+        resource: str,
+        properties: dict[str, Any],
+        physical_id: str | None,
+        budget: float = 0,
+        name: str = "",
+    ) -> Attributes:
+        number = properties["Name"].rpartition("-")[2] if resource == MEMBER_RESOURCE_TYPE else ""
+        self.event_summaries.append(f"{action} {resource.removeprefix('Custom::Etcd')}{number}")
+        request = events.build_event(action, resource, properties, physical_id=physical_id)
+        return self.dispatch_event({**request, "ResponseURL": f"https://{name}"} if name else request, budget)
+
+
+def _build_deployment(status: str, reason: str = "") -> DeploymentResult:
+    return DeploymentResult(not reason, status, reason, 0, reason)
+
+
+def get_entry_name(entry: str) -> str:
+    return entry.partition("@")[0]
+
+
+def get_entry_number(entry: str) -> int:
+    return int(get_entry_name(entry).rpartition("-")[2])
+
+
+def get_entry_address(entry: str) -> str:
+    return entry.partition("@")[2].partition("/")[0]
+
+
+def get_entry_instance(entry: str) -> str:
+    return entry.rpartition("/")[2]
+
+
+def get_entry_identity(entry: str) -> Identity:
+    return Identity("etcd", get_entry_name(entry), get_entry_address(entry))

@@ -1,0 +1,417 @@
+"""Simulate an etcd cluster in memory for unit tests, following etcd's rules.
+
+``tests/integration/etcd/test_client.py`` runs the same tests against this fake and real etcd, so that both behave the
+same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from typing import Any
+
+from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.etcd.client import EtcdClient, diagnose_auth_error
+from etcd_resize.model.member_activity import MemberActivity
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.membership import (
+    ClusterView,
+    Credentials,
+    Health,
+    Member,
+    User,
+    build_client_url,
+    build_peer_url,
+    compute_quorum_size,
+    format_hex_id,
+    is_tls,
+)
+from etcd_resize.model.port_probes import PortProbe, PortProbes
+from etcd_resize.model.records import KeyspaceSummary
+from tests.support.fakes.clock import FakeClock
+
+SERVING = Health(serving=True, reachable=True, version="3.5.16")
+DOWN = Health(serving=False, problem="cannot be reached")
+_replace_cached = lru_cache(replace)
+SETTLING_SECONDS = 5.0
+"""etcd adds a member only if a quorum of the enlarged cluster has been connected for this long."""
+
+
+def compute_bootstrap_member_id(url: str, token: str) -> int:
+    """Return the ID that etcd gives to a member that bootstraps a cluster alone.
+
+    etcd hashes the sorted peer URLs and the cluster token. For a member that joins later, it also hashes the time
+    (``computeMemberId`` in etcd's ``server/etcdserver/api/membership/member.go``).
+    """
+    return int.from_bytes(hashlib.sha1(f"{url}{token}".encode(), usedforsecurity=False).digest()[:8], "big")
+
+
+def compute_bootstrap_cluster_id(member_id: int) -> int:
+    """Return the ID of the cluster that this member bootstraps alone (``genID`` in ``membership/cluster.go``)."""
+    hashed = hashlib.sha1(member_id.to_bytes(8, "big"), usedforsecurity=False).digest()
+    return int.from_bytes(hashed[:8], "big")
+
+
+@dataclass
+class FakeCluster:
+    """The state of a simulated cluster. ``down`` holds the IDs of the members whose instances do not respond."""
+
+    clock: FakeClock
+    members: list[Member] = field(default_factory=list)
+    leader: int = 0
+    down: set[int] = field(default_factory=set)
+    hidden: set[int] = field(default_factory=set)
+    """The IDs of the members that are healthy but do not respond to the function."""
+    alarms: tuple[str, ...] = ()
+    history: list[str] = field(default_factory=list)
+    cluster_id: int = 0
+    started_at: dict[int, float] = field(default_factory=dict)
+    root: User | None = None
+    """The only user, if authentication is enabled."""
+    forbidden: str = ""
+    """The error that etcd returns if the user lacks the role root."""
+    patroni_prefixes: tuple[str, ...] | None = ()
+    """The prefixes of the Patroni clusters in its keys, or None if a search for them times out."""
+    presented_credentials: list[Credentials | None] = field(default_factory=list)
+    published: dict[str, str] = field(default_factory=dict)
+    written: dict[str, str] = field(default_factory=dict)
+    certificate_expiries: dict[int, float] = field(default_factory=dict)
+    """The expiry time of each member's certificate, by member ID."""
+    size: int = 0
+    """The size of the database in bytes."""
+    sizes: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """The total and the used bytes of the database, by member ID, for members that differ from ``size``."""
+    versions: dict[int, str] = field(default_factory=dict)
+    """The etcd version by member ID. Members that are not listed have the version of SERVING."""
+    serves_v2: bool = False
+    """Whether the members serve the v2 API, if their version has it."""
+    v2_requests: int | None = 0
+    """The requests for v2 keys that each member has received, or None if its metrics cannot be read."""
+    snapshot_seconds: float = 0.0
+    """How many seconds a snapshot takes."""
+    failing_snapshots: int = 0
+    """How many of the next snapshots fail halfway."""
+    open_streams: dict[int, int] = field(default_factory=dict)
+    """The number of streams that clients have open, by member ID."""
+    broken_links: set[tuple[int, int]] = field(default_factory=set)
+    """The pairs of member IDs in which the first member reports no connection to the second."""
+    metrics: dict[int, dict[str, Any]] = field(default_factory=dict)
+    """The fields of ``MemberMetrics`` that differ from the defaults, by member ID."""
+    downgrade_target: str = ""
+    elects_at: float = 0.0
+    """The time before which there is no leader, even if all members are up."""
+
+    @classmethod
+    def bootstrap(
+        cls,
+        clock: FakeClock,
+        addresses: Sequence[str],
+        token: str = "t",
+        *,
+        name: str = "m",
+        tls: bool = False,
+    ) -> FakeCluster:
+        """Create a healthy cluster of voters ``m1``, ``m2`` … that have been connected for a minute."""
+        ids = [compute_bootstrap_member_id(build_peer_url(address), token) for address in addresses]
+        cluster = cls(clock, leader=ids[0], cluster_id=compute_bootstrap_cluster_id(ids[0]))
+        for number, (member_id, address) in enumerate(zip(ids, addresses, strict=True), 1):
+            cluster.members.append(
+                Member(
+                    member_id,
+                    f"{name}{number}",
+                    (build_peer_url(address, tls=tls),),
+                    (build_client_url(address, tls=tls),),
+                )
+            )
+            cluster.started_at[member_id] = clock.now - 60
+        return cluster
+
+    def probe_ports(
+        self, client_urls: Sequence[str], peer_urls: Sequence[str], _: object, __: object, user: User | None
+    ) -> PortProbes:
+        """Describe members that have etcd's default quota, and are otherwise configured like the stack's."""
+        probe = PortProbe(
+            "", "accepted", requires_certificate=True, has_authentication=False, quota=2 * 1024**3
+        )
+        probe = replace(probe, v2_requests=self.v2_requests)
+        if self.root:
+            probe = replace(probe, has_authentication=True, issues_jwt=False, is_user_root=user == self.root)
+        return PortProbes(
+            tuple(replace(probe, url=url) for url in client_urls),
+            tuple(PortProbe(url, "accepted") for url in peer_urls),
+        )
+
+    def connect(
+        self, endpoints: Sequence[str], credentials: Credentials | None = None, user: User | None = None
+    ) -> EtcdClient:
+        """Return a client for this cluster, as the proxy function's connection factory does."""
+        self.presented_credentials.append(credentials)
+        return FakeGateway(self, tuple(endpoints), user)
+
+    def start_member(self, address: str, name: str, version: str = SERVING.version) -> None:
+        """Start the etcd of the member at ``address``."""
+        for index, member in enumerate(self.members):
+            tls = is_tls(member.peer_urls[0])
+            if build_peer_url(address, tls=tls) in member.peer_urls:
+                self.members[index] = replace(
+                    member, name=name, client_urls=(build_client_url(address, tls=tls),)
+                )
+                self.started_at.setdefault(member.id, self.clock.now)
+                self.versions[member.id] = version
+
+    def is_serving(self, member: Member) -> bool:
+        is_running = member.started and member.id not in self.down
+        return is_running and (
+            member.is_learner or (self.has_quorum and self.are_connected(self._find_leader(), member.id))
+        )
+
+    def are_connected(self, first: int, second: int) -> bool:
+        return not {(first, second), (second, first)} & self.broken_links
+
+    def _find_leader(self) -> int:
+        """Return the ID of a voter that reaches a majority, preferably the current leader, or 0 if there is none."""
+        running, needed = [voter.id for voter in self.running_voters], compute_quorum_size(len(self.voters))
+        for candidate in sorted(running, key=lambda voter: voter != self.leader):
+            if sum(self.are_connected(candidate, voter) for voter in running) >= needed:
+                return candidate
+        return 0
+
+    def get_health(self, member: Member) -> Health:
+        if member.id in self.hidden:
+            return DOWN
+        if self.is_serving(member):
+            size, in_use = self.sizes.get(member.id, (self.size, self.size))
+            version = self.versions.get(member.id, SERVING.version)
+            return _replace_cached(
+                SERVING,
+                version=version,
+                leader=self.leader,
+                db_size=size,
+                db_in_use=in_use,
+                downgrade_target=self.downgrade_target,
+            )
+        return _replace_cached(DOWN, reachable=member.started and member.id not in self.down)
+
+    @property
+    def voters(self) -> list[Member]:
+        return [member for member in self.members if not member.is_learner]
+
+    @property
+    def running_voters(self) -> list[Member]:
+        return [member for member in self.voters if member.started and member.id not in self.down]
+
+    @property
+    def has_quorum(self) -> bool:
+        return bool(self._find_leader()) and self.clock.now >= self.elects_at
+
+    def check_free_space(self) -> None:
+        """Raise Refused if the database is full and cannot accept a write."""
+        if self.alarms:
+            raise Refused("database space exceeded", remedy="")
+
+    def elect_leader(self) -> None:
+        """Elect a new leader if the current one no longer reaches a majority, and another member does."""
+        if self.has_quorum:
+            self.leader = self._find_leader()
+
+
+@dataclass
+class FakeGateway:
+    """An etcd client that operates on a ``FakeCluster``."""
+
+    cluster: FakeCluster
+    endpoints: tuple[str, ...]
+    user: User | None = None
+
+    def observe_cluster(self) -> ClusterView:
+        cluster = self.cluster
+        cluster.elect_leader()
+        reached = [
+            member
+            for member in cluster.members
+            if member.started
+            and member.id not in cluster.down | cluster.hidden
+            and set(member.client_urls) & set(self.endpoints)
+        ]
+        if not any(not member.is_learner for member in reached):
+            raise Retryable(f"no endpoint answers: {self.endpoints[0]}: cannot be reached")
+        if cluster.root and cluster.has_quorum and self.user != cluster.root:
+            refusal = diagnose_auth_error(
+                "authentication failed" if self.user else "user name is empty", self.user
+            )
+            assert refusal
+            raise LockedOut.from_problem(refusal)
+        members = tuple(replace(member, health=cluster.get_health(member)) for member in cluster.members)
+        has_quorum = any(member.health.serving for member in members if not member.is_learner)
+        return ClusterView(cluster.cluster_id, members, has_quorum, cluster.alarms)
+
+    def authorize(self) -> None:
+        if self.cluster.forbidden:
+            raise Refused(self.cluster.forbidden, remedy="")
+
+    def read_sibling_keys(self, names: Sequence[str]) -> dict[str, str]:
+        if self.cluster.patroni_prefixes is None:
+            raise Retryable("cannot search the keys: no answer in time")
+        return {
+            b64encode(f"{prefix}{name}".encode()).decode(): b64encode(value).decode()
+            for prefix in self.cluster.patroni_prefixes
+            for name, value in zip(names, (b"7000000001", b"{}"), strict=True)
+        }
+
+    def asks_for_users(self) -> bool:
+        return self.cluster.root is not None
+
+    def add_learner(self, peer_url: str) -> None:
+        cluster = self.cluster
+        settled = [
+            member
+            for member in cluster.running_voters
+            if cluster.clock.now - cluster.started_at.get(member.id, cluster.clock.now) >= SETTLING_SECONDS
+        ]
+        if len(cluster.voters) > 1 and len(settled) < compute_quorum_size(len(cluster.voters) + 1):
+            raise Retryable(f"add {peer_url}: unhealthy cluster")
+        if any(peer_url in member.peer_urls for member in cluster.members):
+            raise Retryable(f"add {peer_url}: Peer URLs already exists")
+        if any(member.is_learner for member in cluster.members):
+            raise Retryable(f"add {peer_url}: too many learner members in cluster")
+        member_id = compute_bootstrap_member_id(peer_url, str(cluster.clock.now))
+        cluster.members.append(Member(member_id, "", (peer_url,), is_learner=True))
+        cluster.history.append(f"add {peer_url}")
+
+    def promote(
+        self, member: Member, _required_index: int = 0, check_preconditions: Callable[[], None] = lambda: None
+    ) -> None:
+        check_preconditions()
+        index = self._find_member_index(member, "promote")
+        current = self.cluster.members[index]
+        if not current.started or current.id in self.cluster.down:
+            raise Retryable("can only promote a learner member which is in sync with leader")
+        if not current.is_learner:
+            raise Retryable("can only promote a learner member")
+        self.cluster.members[index] = replace(current, is_learner=False, health=Health(serving=False))
+        self.cluster.started_at[current.id] = self.cluster.clock.now
+        self.cluster.history.append(f"promote {current.name}")
+
+    def remove(self, member: Member) -> None:
+        index, cluster = self._find_member_index(member, "remove"), self.cluster
+        remaining_voters = [voter for voter in cluster.running_voters if voter.id != member.id]
+        if not member.is_learner and len(remaining_voters) < compute_quorum_size(len(cluster.voters) - 1):
+            raise Retryable("unhealthy cluster")
+        if not cluster.has_quorum:
+            raise Retryable("no answer in time")
+        del cluster.members[index]
+        cluster.history.append(f"remove {member.name or member.peer_urls[0]}")
+        cluster.elect_leader()
+
+    @contextmanager
+    def hold_watch_stream(self, member: Member) -> Iterator[Callable[[], bool]]:
+        yield lambda: all(listed.id != member.id for listed in self.cluster.members)
+
+    def is_responding(self, member: Member) -> bool:
+        return self.cluster.get_health(member).reachable
+
+    def move_leader(self, leader: Member, target: Member) -> None:
+        if leader.id != self.cluster.leader:
+            raise Retryable("not leader")
+        self.cluster.leader = target.id
+        self.cluster.history.append(f"lead {target.name}")
+
+    def read_revision(self, member: Member) -> int:
+        del member
+        return 7
+
+    def summarize_keyspace(self, member: Member, revision: int) -> KeyspaceSummary:
+        return KeyspaceSummary(revision, 3, 4, 5)
+
+    def stream_snapshot(self, source: Member) -> Iterator[bytes]:
+        yield b"half of the data"
+        self.cluster.clock.sleep(self.cluster.snapshot_seconds)
+        if self.cluster.failing_snapshots or source.id in self.cluster.down:
+            self.cluster.failing_snapshots -= 1
+            raise Retryable(f"snapshot from {source.label}: broke off")
+        self.cluster.history.append(f"snapshot {source.name}")
+        yield b"the other half"
+
+    def defragment(self, member: Member) -> None:
+        if not self.cluster.is_serving(member):
+            raise Retryable(f"defragment {member.label}: cannot be reached")
+        self.cluster.history.append(f"defragment {member.name}")
+        in_use = self.cluster.get_health(member).db_in_use
+        self.cluster.sizes[member.id] = (in_use, in_use)
+
+    def call_kv_service(self, action: str, call: object) -> None:
+        raise Retryable(f"cannot {action}: this fake has no keys")
+
+    def disarm(self) -> None:
+        if not self.cluster.has_quorum:
+            raise Retryable("no answer in time")
+        self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if not alarm.startswith("NOSPACE"))
+        self.cluster.history.append("disarm")
+
+    def disarm_nospace_of_member(self, member_id: int) -> None:
+        disarmed = f"NOSPACE on {format_hex_id(member_id)}"
+        self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if alarm != disarmed)
+
+    def delete_key(self, key: str) -> None:
+        self.cluster.published.pop(key, None)
+        self.cluster.written.pop(key, None)
+
+    def publish(self, key: str, text: str) -> None:
+        if not self.cluster.has_quorum:
+            raise Retryable("no answer in time")
+        self.cluster.check_free_space()
+        self.cluster.published[key] = text
+
+    def measure_write_latency(self, member: Member, key: str, value: str) -> float:
+        if not self.cluster.is_serving(member):
+            raise Retryable(f"write through {member.label}: cannot be reached")
+        self.cluster.check_free_space()
+        self.cluster.written[key] = value
+        return 0.002
+
+    def fetch_certificate_expiry(self, member: Member) -> float | None:
+        return self.cluster.certificate_expiries.get(member.id)
+
+    def is_serving_v2_api(self, member: Member) -> bool:
+        return self.cluster.serves_v2 and self.cluster.is_serving(member)
+
+    def fetch_activity(self, urls: Iterable[str]) -> list[MemberActivity]:
+        member_ids = (metrics.member_id for metrics in self.fetch_metrics(urls).values())
+        return [
+            MemberActivity(member_id, {}, open_streams=self.cluster.open_streams.get(int(member_id, 16), 0))
+            for member_id in member_ids
+        ]
+
+    def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
+        cluster = self.cluster
+        running = [member for member in cluster.members if member.started and member.id not in cluster.down]
+        return {
+            url: MemberMetrics(
+                format_hex_id(member.id),
+                tuple(
+                    format_hex_id(peer.id)
+                    for peer in running
+                    if peer != member and (member.id, peer.id) not in cluster.broken_links
+                ),
+                **cluster.metrics.get(member.id, {}),
+            )
+            for url in urls
+            for member in running
+            if url in member.client_urls and member.id not in cluster.hidden
+        }
+
+    def exclude_removed_members_from_probes(self, removed: Mapping[str, int]) -> Mapping[str, int]:
+        return removed
+
+    def close(self) -> None:
+        """Do nothing, because there is no connection to close."""
+
+    def _find_member_index(self, member: Member, action: str) -> int:
+        for index, candidate in enumerate(self.cluster.members):
+            if candidate.id == member.id:
+                return index
+        raise Retryable(f"{action} {member.label}: member not found")

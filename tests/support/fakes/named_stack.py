@@ -1,0 +1,66 @@
+"""Simulate a stack whose resource ``Cluster`` publishes the members' DNS records, for unit tests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.engine.services import Attributes
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
+from tests.support.fakes.stack import FakeStack
+
+DOMAIN = "etcd.internal"
+
+
+@dataclass
+class NamedStack(FakeStack):
+    """A fake stack that passes the property ``Names``. Each new instance of a member gets the other marker."""
+
+    markers: dict[str, str] = field(default_factory=dict)
+    """The replacement marker of each member entry."""
+    passes_names: bool = True
+    """Whether the template has the property. That of release 0.8 does not."""
+    response: Attributes = field(default_factory=dict)
+    """The last response of the resource ``Cluster``."""
+
+    def __post_init__(self) -> None:
+        self.settings.setdefault("Domain", DOMAIN)
+        super().__post_init__()
+
+    def can_resolve(self, name: str) -> bool:
+        return self.resolves_domain and self.zone.can_resolve(name)
+
+    def send_cluster_event(
+        self, members: Iterable[str], event: str = "", action: str = "Update", budget: float = 0
+    ) -> Attributes:
+        entries = [*members]
+        properties = events.build_cluster_properties(entries, SettingsDigest=self.digest)
+        names = [
+            f"Z1/{self.settings['Domain']}/{get_entry_name(entry)}-{self._get_marker(entry)}"
+            for entry in entries
+        ]
+        properties |= {"Names": names} if self.passes_names else {}
+        self.response = self._send_event(
+            action, CLUSTER_RESOURCE_TYPE, properties, "etcd/cluster", budget, event
+        )
+        return self.response
+
+    def _get_marker(self, entry: str) -> str:
+        current = (
+            self.markers[other]
+            for other in self.member_entries
+            if get_entry_name(other) == get_entry_name(entry)
+        )
+        return self.markers.setdefault(entry, "green" if "blue" in current else "blue")
+
+    @property
+    def addresses(self) -> set[str]:
+        """Return the addresses of the stack's desired members."""
+        return {*map(get_entry_address, self.member_entries)}
+
+    @property
+    def voter_addresses(self) -> set[str]:
+        """Return the addresses of the cluster's voters."""
+        return {host for voter in self.etcd.voters for host in voter.hosts}

@@ -1,0 +1,482 @@
+"""Run the real code of ``etcd-resize repair`` and ``restore`` against a stack that is simulated in memory.
+
+``SimulatedStack`` adds to ``FakeStack`` what a recovery can get wrong: which writes each disk holds, which cluster a
+disk belongs to, and instances that are stopped, silent or full. ``SimulatedOperations`` replaces only the command's
+calls to AWS.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any, cast
+
+from rich.console import Console
+
+from etcd_resize.errors import EtcdResizeError, Retryable
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.membership import Identity, compute_quorum_size
+from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.report import StoredMember
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.specs import TERMINATED, UNKNOWN, InstanceStatus
+from etcd_resize.planning.recovery.plans import parse_snapshot_time
+from etcd_resize.recovery.procedure import handle_recovery_request
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.instances import InstanceControl
+from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from tests.support.fakes import events
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.cloudformation import get_entry_instance, get_entry_name, get_entry_number
+from tests.support.fakes.recovery_stacks import take_fake_snapshot
+from tests.support.fakes.stack import FakeMachine, FakeStack
+
+DAMAGED_DATA_OUTPUT = "cannot restore data: panic: freepages: failed to get all reachable pages"
+"""What the agent reports if etcdutl finds a zeroed page in the database."""
+MEMORY_FAULT_OUTPUT = "cannot restore data: fatal error: fault"
+"""What the agent reports if etcdutl cannot read a page, either because of damage or because of an I/O error."""
+FAILED_ZONE = "us-east-1b"
+DELETED_ALARM = StackResource("watch", "QuorumAlarm", "AWS::CloudWatch::Alarm", "etcd-Watch-QuorumAlarm")
+
+
+class CoarseClock(FakeClock):
+    """A clock whose shortest sleep is three seconds, so that a timeout expires after few polls."""
+
+    def sleep(self, seconds: float) -> None:
+        super().sleep(max(seconds, 3.0))
+
+
+@dataclass(frozen=True)
+class Database:
+    """The content of a member's disk or of a snapshot."""
+
+    cluster_id: int = 0
+    revision: int = 0
+    writes: frozenset[float] = frozenset()
+    """The times of the writes that it contains."""
+    is_damaged: bool = False
+
+
+@dataclass
+class Host:
+    """The state of an instance that is not terminated."""
+
+    machine: FakeMachine
+    database: Database = Database()
+    is_powered: bool = True
+    has_crashed: bool = False
+    """Whether etcd is down until the instance restarts."""
+    is_firewalled: bool = False
+    """Whether a security group hides the instance from the functions. Its member still votes."""
+    is_disk_full: bool = False
+    """Whether a full disk keeps etcd down, and makes the agent's answers unintelligible."""
+    is_in_failed_zone: bool = False
+    """Whether EC2 can neither start nor stop the instance."""
+    failed_restore: bool = False
+    restarted_at: float = float("-inf")
+
+    @property
+    def name(self) -> str:
+        return self.machine.identity.name
+
+    @property
+    def runs_etcd(self) -> bool:
+        is_broken = self.has_crashed or self.is_disk_full or self.database.is_damaged
+        return self.is_powered and not (is_broken or self.machine.stopped)
+
+
+@dataclass
+class SimulatedStack(FakeStack):
+    """A stack whose members hold writes. ``machines`` has only the instances that the functions can reach."""
+
+    clock: FakeClock = field(default_factory=lambda: CoarseClock(now=1_795_000_000.0))
+    hosts: dict[str, Host] = field(default_factory=dict)
+    files: dict[str, Database] = field(default_factory=dict)
+    """The content of each snapshot and of each uploaded database, by file name."""
+    former_clusters: dict[int, set[str]] = field(default_factory=dict)
+    """The addresses of the voters of each cluster that a recovery has replaced, by cluster ID."""
+    deleted_resources: list[StackResource] = field(default_factory=list)
+    damaged_data_output: str = DAMAGED_DATA_OUTPUT
+    before_side_effect: Callable[[], None] = lambda: None
+    """A hook that runs before each command to an instance, and before each write of the stored state."""
+
+    def __post_init__(self) -> None:
+        write_state = self.bucket.write_state
+
+        def write_state_after_hook(prefix: str, state: State, version: str) -> str:
+            self.before_side_effect()
+            return write_state(prefix, state, version)
+
+        self.bucket.write_state = write_state_after_hook  # type: ignore[method-assign]
+        super().__post_init__()
+
+    @property
+    def state(self) -> State:
+        return self.bucket.states[events.STATE_PREFIX][0]
+
+    def drop_fields_unknown_to_release_0_6(self) -> None:
+        """Rewrite the stored state as release 0.6 would, without the keys that it does not know."""
+        document, version = to_dict(self.state), self.bucket.states[events.STATE_PREFIX][1]
+        del document["checkpoint"], document["recovery"]["phase"], document["recovery"]["abandoned_addresses"]
+        self.bucket.states[events.STATE_PREFIX] = (from_dict(State, document), version)
+
+    def find_host(self, number: int) -> Host | None:
+        """Return the instance of the member with this number, or None if it is terminated."""
+        return self.hosts.get(get_entry_instance(self.member_entries[number - 1]))
+
+    # --- Data ---
+
+    def list_serving_hosts(self) -> list[Host]:
+        """Return the instances whose etcd runs as a member of the current cluster."""
+        urls = {url for member in self.etcd.members if member.started for url in member.peer_urls}
+        return [
+            host
+            for host in self.hosts.values()
+            if host.runs_etcd
+            and host.machine.identity.peer_url in urls
+            and host.database.cluster_id == self.etcd.cluster_id
+        ]
+
+    def read_database(self) -> Database | None:
+        """Return the data that clients see, or None if there is no quorum."""
+        self.synchronize()
+        return self.list_serving_hosts()[0].database if self.etcd.has_quorum else None
+
+    def write(self) -> float | None:
+        """Write a key, and return the time of the write if the cluster has acknowledged it."""
+        self.clock.sleep(3)
+        if (database := self.read_database()) is None:
+            return None
+        writes = database.writes | {self.clock.now}
+        self.list_serving_hosts()[0].database = replace(
+            database, revision=database.revision + 1, writes=writes
+        )
+        self.synchronize()
+        return self.clock.now
+
+    def take_snapshot(self, *, is_damaged: bool = False) -> str:
+        """Store a snapshot and return its URI, or an empty string if there is no quorum."""
+        if (database := self.read_database()) is None:
+            return ""
+        uri = take_fake_snapshot(self, database.revision)
+        self.files[uri.rpartition("/")[2]] = replace(database, is_damaged=is_damaged)
+        return uri
+
+    def synchronize(self) -> None:
+        """Derive etcd's state from the instances, replicate the newest data, and check for a second cluster."""
+        self.machines = {
+            instance: host.machine
+            for instance, host in self.hosts.items()
+            if host.is_powered and not host.is_firewalled
+        }
+        by_url = {host.machine.identity.peer_url: host for host in self.hosts.values()}
+        for member in self.etcd.members:
+            host = by_url.get(member.peer_urls[0])
+            if host and member.started and not host.database.cluster_id:  # It has just joined.
+                host.database = Database(self.etcd.cluster_id)
+        serving = self.list_serving_hosts()
+        serving_urls = {host.machine.identity.peer_url for host in serving}
+        self.etcd.down = {
+            member.id
+            for member in self.etcd.members
+            if member.started and member.peer_urls[0] not in serving_urls
+        }
+        self.etcd.hidden = {
+            member.id
+            for member in self.etcd.members
+            if (host := by_url.get(member.peer_urls[0]))
+            and (host.is_firewalled or host.machine.draining == member.id)
+        }
+        if self.etcd.has_quorum:
+            newest = max((host.database for host in serving), key=lambda database: database.revision)
+            for host in serving:
+                host.database, host.machine.revision = newest, newest.revision
+        for cluster_id, voters in self.former_clusters.items():
+            running = [
+                host
+                for host in self.hosts.values()
+                if host.runs_etcd and host.database.cluster_id == cluster_id
+            ]
+            assert len(running) < compute_quorum_size(len(voters)), "there are two clusters"
+
+    def tick(self) -> None:
+        super().tick()
+        self.synchronize()
+
+    # --- EC2 ---
+
+    def start_instance(self, identity: Identity, attributes: Any) -> str:
+        entry = super().start_instance(identity, attributes)
+        self.hosts[get_entry_instance(entry)] = Host(self.machines[get_entry_instance(entry)])
+        return entry
+
+    def set_power(self, instance: str, *, is_powered: bool) -> None:
+        """Stop or start an instance. A start brings back an etcd that has merely crashed."""
+        host = self.hosts[instance]
+        host.is_powered, host.has_crashed = is_powered, False
+        host.restarted_at = self.clock.now
+        self.instances.stopped = {name for name, other in self.hosts.items() if not other.is_powered}
+        self.synchronize()
+
+    def destroy(self, instance: str) -> None:
+        """Terminate an instance, even if it is protected."""
+        self.hosts.pop(instance, None)
+        self.instances.terminated.add(instance)
+        self.instances.protected.discard(instance)
+        self.synchronize()
+
+    def terminate(self, entry: str) -> None:
+        if get_entry_instance(entry) not in self.instances.protected:
+            self.destroy(get_entry_instance(entry))
+
+    # --- The agents ---
+
+    def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
+        statuses = dict(super().get_statuses(identities))
+        for host in self.hosts.values():
+            identity = host.machine.identity
+            if identity in statuses and host.is_powered and not host.is_firewalled:
+                if host.is_disk_full:
+                    statuses[identity] = InstanceStatus(
+                        UNKNOWN, last_message="mktemp: No space left on device"
+                    )
+                elif host.failed_restore:
+                    statuses[identity] = replace(statuses[identity], last_message=self.damaged_data_output)
+        return statuses
+
+    def send_command(self, identity: Identity, text: str) -> None:
+        self.before_side_effect()
+        host = next((host for host in self.hosts.values() if host.machine.identity == identity), None)
+        if host and host.is_disk_full:
+            raise Retryable(f"cannot configure {identity.name}: mktemp: No space left on device")
+        upload_name = re.match(r"SEND=(\w+)", text)
+        super().send_command(identity, text)
+        if host and upload_name:
+            self.files[f"{upload_name[1]}.0"] = host.database
+        if host and text.startswith(("WAKE\n", "REST\n")):
+            host.has_crashed = False
+        self.synchronize()
+
+    def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
+        host = next(host for host in self.hosts.values() if host.machine is machine)
+        host.failed_restore = False
+        if "STATE=new" not in text:
+            super()._handle_join_command(machine, text)
+            host.database, host.has_crashed, machine.has_data = Database(), False, False
+            return
+        if (
+            text.partition("RESTORE=")[0] == machine.join_command.partition("RESTORE=")[0]
+            and not machine.stopped
+        ):
+            return  # The agent accepts a repeated command.
+        source, bump = Database(revision=100), 0
+        if restore := re.search(
+            r"^RESTORE=(?:data -|https:\S+/([^/?]+)\?\S+ \w+) (\d+)$", text, re.MULTILINE
+        ):
+            source, bump = self.files[restore[1]] if restore[1] else host.database, int(restore[2])
+        if source.is_damaged:
+            host.failed_restore = machine.stopped = True
+            return
+        old_id, old_voters = self.etcd.cluster_id, {member.peer_urls[0] for member in self.etcd.voters}
+        super()._handle_join_command(machine, text)
+        if self.etcd.cluster_id != old_id:
+            self.former_clusters |= {old_id: old_voters} if old_id else {}
+            host.database = Database(self.etcd.cluster_id, source.revision + bump, source.writes)
+            host.has_crashed, machine.revision = False, host.database.revision
+
+    # --- Lambda ---
+
+    def invoke(self, FunctionName: str, Payload: str) -> dict[str, Any]:  # noqa: N803 - These are boto3's names.
+        """Run a function of the stack, and return what Lambda's ``Invoke`` would."""
+        try:
+            reply = self._run_function(FunctionName.rpartition("-")[2], json.loads(Payload))
+        except EtcdResizeError as error:
+            failure = {"errorMessage": str(error), "errorType": type(error).__name__}
+            return {"FunctionError": "Unhandled", "Payload": io.StringIO(json.dumps(failure))}
+        return {"Payload": io.StringIO(json.dumps(reply))}
+
+    def _run_function(self, name: str, event: dict[str, Any]) -> Mapping[str, Any]:
+        if name == "health":
+            report = check_cluster_health(self.stack(), read_only=True)
+            assert report
+            return serialize_report(report)
+        if name == "upkeep":
+            return run_maintenance_action(self.stack(), event, self.budget)
+        if event == RENEW_CERTIFICATES_EVENT:
+            return renew_certificates_of_all_stacks(self.create_services())
+        return handle_recovery_request(self.create_services(), event[RECOVERY_EVENT_KEY], self.budget)
+
+
+class SimulatedInstanceControl(InstanceControl):
+    """EC2 and the agents of a simulated stack."""
+
+    def __init__(self, world: SimulatedStack) -> None:
+        self._world = world
+
+    def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
+        terminated = [
+            MemberInstance(member.name, member.address, member.instance, TERMINATED)
+            for member in managed
+            if member.instance not in self._world.hosts
+        ]
+        return terminated + [
+            MemberInstance(
+                host.name,
+                host.machine.identity.address,
+                instance,
+                "running" if host.is_powered else "stopped",
+                self._world.clock.now - host.restarted_at,
+                zone=FAILED_ZONE if host.is_in_failed_zone else "",
+            )
+            for instance, host in self._world.hosts.items()
+        ]
+
+    def read_statuses(self, instances: Collection[MemberInstance]) -> dict[MemberInstance, InstanceStatus]:
+        identities = {
+            instance: Identity("etcd", instance.member, instance.address, self._world.tls)
+            for instance in instances
+        }
+        statuses = self._world.get_statuses(identities.values())
+        return {instance: statuses[identity] for instance, identity in identities.items()}
+
+    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        self.stop(instances)
+        return self._set_power(instances, is_powered=True)
+
+    def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        return self._set_power(instances, is_powered=False)
+
+    def _set_power(self, instances: Collection[MemberInstance], *, is_powered: bool) -> list[MemberInstance]:
+        failed = [instance for instance in instances if self._world.hosts[instance.id].is_in_failed_zone]
+        for instance in instances:
+            if instance not in failed:
+                self._world.set_power(instance.id, is_powered=is_powered)
+        return failed
+
+    def wait_for_terminations(self) -> list[MemberInstance]:
+        return []
+
+    def permit_automatic_stop(self, instances: Collection[MemberInstance]) -> None:
+        """Do nothing, because the simulated functions need no permissions."""
+
+
+class SimulatedOperations(StackOperations):
+    """The operations of one command on a simulated stack. ``answer`` sees each prompt, and may decline it."""
+
+    def __init__(self, world: SimulatedStack, answer: Callable[[str], bool] = lambda _: True) -> None:
+        self._world, self._answer, self.output = world, answer, io.StringIO()
+        parameters = {
+            "AutomaticReplacement": "",
+            "ClusterName": "etcd",
+            "ClusterSize": str(len(world.member_entries)),
+        }
+        lambda_client = SimpleNamespace(
+            invoke=world.invoke, exceptions=SimpleNamespace(ResourceNotFoundException=FileNotFoundError)
+        )
+        super().__init__(
+            cast("Account", SimpleNamespace(client=lambda _: lambda_client)),
+            Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {}),
+            Console(file=self.output, soft_wrap=True, markup=False, highlight=False),
+            needs_confirmation=False,
+        )
+        self.instances = SimulatedInstanceControl(world)
+
+    def print_and_confirm(self, lines: Iterable[str]) -> None:
+        self.console.print(prompt := "\n".join(lines))
+        if not self._answer(prompt):
+            raise CommandError("nothing was changed")
+
+    def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, description: str) -> bool:
+        if not condition():
+            self._world.clock.sleep(timeout_seconds)
+        return condition()
+
+    def warn_of_outdated_role(self) -> None:
+        """Do nothing, because the simulated stack has no role."""
+
+    def check_final_snapshot_upload_allowed(self) -> None:
+        """Do nothing, because the simulated stack has no permissions boundary."""
+
+    def observe_cluster(self) -> Situation:
+        report = self.fetch_health_report()
+        problems = self.take_inventory().list_problems(self.stack.status)
+        return Situation(
+            report,
+            self.instances.list_instances(report.managed),
+            parameters=self.stack.parameters,
+            resource_problems=problems,
+            failed_zones=[FAILED_ZONE],
+        )
+
+    def explain_blocked_replacement(self, lost_members: str) -> str:
+        is_blocked = any(host.is_in_failed_zone for host in self._world.hosts.values())
+        return f"{lost_members} cannot be replaced now" if is_blocked else ""
+
+    def take_inventory(self) -> Inventory:
+        return Inventory(missing=tuple(self._world.deleted_resources))
+
+    def diagnose_stored_state(self) -> StateDiagnosis:
+        return StateDiagnosis(())
+
+    def read_state(self) -> State:
+        return self._world.state
+
+    def plan_certificate_renewal_retry(self) -> list[Repair]:
+        return []
+
+    def send_recovery_request(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        return invoke_function(self.account, self.stack, "resize", {RECOVERY_EVENT_KEY: request})
+
+    def take_last_snapshot(self) -> None:
+        self._world.take_snapshot()
+
+    def describe_snapshot(self, uri: str) -> str:
+        return f"  {parse_snapshot_time(uri):.0f}  {uri}"
+
+    def copy_snapshot_for_restore(self, uri: str) -> str:
+        return uri
+
+    def update_stack(self, lost_members: str, *, postpone_member_stacks: bool = False) -> None:
+        """Update the stack as CloudFormation would. An update with a new member stack needs a quorum."""
+        world = self._world
+        world.before_side_effect()
+        if unknown := {*lost_members.split(", ")} - {"", "all", *map(get_entry_name, world.member_entries)}:
+            raise CommandError(f"there is no member {', '.join(sorted(unknown))}")
+        postponed = [
+            resource
+            for resource in world.deleted_resources
+            if postpone_member_stacks and resource.is_member_stack
+        ]
+        numbers = {
+            get_entry_number(entry)
+            for entry in world.member_entries
+            if lost_members == "all"
+            or get_entry_name(entry) in lost_members.split(", ")
+            or build_member_stack(get_entry_number(entry)) in {*world.deleted_resources} - {*postponed}
+        }
+        if numbers:
+            deployment = world.deploy(
+                len(world.member_entries), **{f"Replace{number}": "new" for number in numbers}
+            )
+            if not deployment.ok:
+                raise CommandError(deployment.reason)
+        world.deleted_resources = postponed
+
+
+def build_member_stack(number: int) -> StackResource:
+    """Return the resource of the nested stack of the member with this number."""
+    return StackResource(events.STACK_ID, f"Member{number}", STACK_RESOURCE_TYPE, f"etcd-Member{number}")

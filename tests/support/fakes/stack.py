@@ -1,0 +1,461 @@
+"""Simulate everything around the function in memory: CloudFormation, the bucket, etcd and the instances.
+
+Events pass through the whole function, except for crhelper. This module is meant for unit tests.
+"""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import itertools
+import re
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+from functools import cache
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.proxy_client import ProxyClient
+from etcd_resize.etcd.releases import DISTRIBUTION
+from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.model.load import CpuSample
+from etcd_resize.model.membership import DesiredMember, Identity, build_client_url
+from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.specs import (
+    FAILED,
+    INSTALLING,
+    READY,
+    ArchiveChecksums,
+    InstanceStatus,
+    RestoreSnapshot,
+    UploadResult,
+)
+from tests.support.fakes.bucket import FakeCopyBucket
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance
+from tests.support.fakes.etcd import SERVING, FakeCluster
+from tests.support.fakes.in_process_proxy import create_invoker
+from tests.support.fakes.route53 import FakeHostedZone
+
+STABILIZATION_SECONDS = 5
+RESTART_SECONDS = 2.0
+DRAIN_SECONDS = 7.0
+
+
+@cache
+def get_instance_public_key() -> str:
+    """Return the public key that all fake instances share."""
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    form = serialization.PublicFormat.SubjectPublicKeyInfo
+    return key.public_bytes(serialization.Encoding.PEM, form).decode()
+
+
+def run_immediately(task: Callable[[], None]) -> Future[None]:
+    """Run a background task in the calling thread, because the fakes are not thread-safe."""
+    future = Future[None]()
+    future.set_result(task())
+    return future
+
+
+@dataclass
+class FakeMachine:
+    """The state of one simulated instance and its etcd."""
+
+    identity: Identity
+    ready_at: float
+    version: str = SERVING.version
+    initial_size: int = 0
+    """The number of members in its initial cluster."""
+    has_data: bool = False
+    data_member_id: int = 0
+    """The ID of the only member that can use its data."""
+    joined_at: float | None = None
+    """The time at which it joined its cluster."""
+    join_command: str = ""
+    certificate: str = ""
+    revoked: str = ""
+    authorities: str = ""
+    stopped: bool = False
+    """Whether a command has stopped its etcd."""
+    revision: int = 100
+    """The revision of its data."""
+    unrestorable: bool = False
+    """Whether its disk is full, so that it cannot start from restored data."""
+    upload: UploadResult | None = field(default_factory=UploadResult)
+    """The state of its database upload, or None for an instance of release 0.5."""
+    unsendable: bool = False
+    """Whether uploads fail because it cannot reach the bucket."""
+    survey: LeaseSummary = field(default_factory=LeaseSummary)
+    """The summary of the leases in its data."""
+    restarts_until: float = 0.0
+    """The time until which its member is down, because it restarts to trust other certificate authorities."""
+    drains: bool = True
+    """Whether it supports the drain command. An instance of release 0.6 does not."""
+    drained_at: list[float] = field(default_factory=list)
+    """The times of its drain commands. For DRAIN_SECONDS after each, its member votes but does not respond."""
+    draining: int = 0
+    """The ID of its member while it is draining, and otherwise 0."""
+
+
+@dataclass
+class FakeStack(FakeCloudFormation):
+    """A stack that is simulated entirely in memory. An instance takes ``boot_seconds`` to install etcd."""
+
+    clock: FakeClock = field(default_factory=FakeClock)
+    etcd: FakeCluster = field(init=False)
+    machines: dict[str, FakeMachine] = field(default_factory=dict)
+    """The simulated instances, by instance ID."""
+    copy_bucket: FakeCopyBucket = field(default_factory=FakeCopyBucket)
+    zone: FakeHostedZone = field(init=False)
+    boot_seconds: float = 10.0
+    data_seconds: float = 0.0
+    """How long an instance takes to receive the data of its cluster."""
+    existing: Mapping[str, str] = field(default_factory=dict)
+    """The addresses by member name of an existing cluster that the stack joins."""
+    numbers: Iterable[int] = field(default_factory=lambda: itertools.count(1))
+    broken: dict[str, str] = field(default_factory=dict)
+    """The error with which an instance failed to install etcd, by instance ID."""
+    unreachable_url_parts: tuple[str, ...] = ()
+    """The members' subnets cannot reach a URL that contains one of these."""
+    published: ArchiveChecksums = field(default_factory=dict)
+    """The etcd releases that are on GitHub but not in the built-in table."""
+    resolves_domain: bool = True
+    """Whether the VPC's name server knows the cluster's domain."""
+    longest_unstarted: float = 0.0
+    _unstarted: dict[int, float] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.etcd, self.zone = FakeCluster(self.clock), FakeHostedZone(self.clock)
+        if self.existing:
+            addresses = [*self.existing.values()]
+            self.etcd = FakeCluster.bootstrap(self.clock, addresses, tls=self.tls)
+            self.etcd.members = [
+                replace(member, name=name)
+                for member, name in zip(self.etcd.members, self.existing, strict=True)
+            ]
+            self.settings["ExistingEndpoints"] = ",".join(
+                build_client_url(address, tls=self.tls) for address in addresses
+            )
+        self.clock.ticks.append(self.tick)
+        self.send_settings_event("Create")
+
+    @property
+    def tls(self) -> bool:
+        return self.settings.get("Tls") == "on"
+
+    def create_services(self) -> Services:
+        inside = EtcdProxy(
+            self.etcd.connect,
+            self,
+            self.bucket.upload_snapshot,
+            self.clock,
+            self.check_urls_reachable,
+            self.can_resolve,
+            self.etcd.probe_ports,
+        )
+        return Services(
+            proxy=ProxyClient(create_invoker(lambda: inside), self.clock),
+            state_store=self.bucket,
+            snapshots=self.bucket,
+            restore_folder=self.bucket,
+            key_store=self.bucket,
+            instances=self.instances,
+            images=self.images,
+            stacks=self.stacks,
+            secrets=self.secrets,
+            clock=self.clock,
+            find_published_releases=lambda _: self.published,
+            fetch_newer_releases=self.fetch_newer_releases,
+            fetch_checksums=lambda _: dict.fromkeys(("amd64", "arm64"), "ab" * 32),
+            download=self.download,
+            open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
+            open_hosted_zone=lambda _: self.zone,  # type: ignore[arg-type, return-value]
+            run_in_background=run_immediately,
+        )
+
+    def check_urls_reachable(self, urls: Iterable[str]) -> None:
+        for url in urls:
+            if any(blocked in url for blocked in self.unreachable_url_parts):
+                raise Refused(f"new instances cannot reach {url}", remedy="")
+
+    def can_resolve(self, _: str) -> bool:
+        return self.resolves_domain
+
+    def fetch_newer_releases(self, _version: str) -> ArchiveChecksums:
+        """Return the etcd releases that the fake GitHub has published."""
+        return self.published
+
+    def download(self, url: str, checksums: Iterable[str]) -> bytes:
+        """Return fake content for any URL, as if every file existed on the internet."""
+        return f"{url} {[*checksums]}".encode()
+
+    # --- Instances ---
+
+    def allocate_identity(self, name: str) -> Identity:
+        number = next(iter(self.numbers))
+        return Identity("etcd", name, f"10.0.{number // 250}.{number % 250 + 1}", self.tls)
+
+    def start_instance(self, identity: Identity, attributes: Attributes) -> str:
+        del attributes
+        _, _, high, low = map(int, identity.address.split("."))
+        instance = f"i-{high * 250 + low - 1:017x}"
+        machine = self.machines[instance] = FakeMachine(identity, self.clock.now + self.boot_seconds)
+        record = self.bucket.members.get(str(identity))
+        version = dict(record.settings).get("EtcdVersion", DISTRIBUTION) if record else DISTRIBUTION
+        if version != DISTRIBUTION:
+            machine.version = version
+        if self.tls:  # A real instance gets this certificate from its UserData.
+            machine.authorities = self.stack().authority.get_ca_bundle()  # type: ignore[union-attr]
+        if self.install_error:
+            self.broken[instance] = self.install_error
+        return str(DesiredMember(identity, instance))
+
+    def launch_member(self, name: str) -> str:
+        """Send the event for ``Custom::EtcdMember``, start the instance, and return its member entry."""
+        identity = self.allocate_identity(name)
+        return self.start_instance(identity, self.send_member_event(identity))
+
+    def render_user_data(self, identity: Identity) -> str:
+        """Return the UserData of a new instance, together with everything that it downloads."""
+        document = base64.b64decode(self.send_member_event(identity)["UserData"])
+        inline = gzip.decompress(document) if document.startswith(b"\x1f\x8b") else document
+        return b"".join([inline, *self.bucket.documents.values()]).decode()
+
+    def create_cluster(self, size: int) -> list[str]:
+        """Create a cluster of this size with a single event, and return its member entries."""
+        self.reconcile([self.launch_member(f"etcd-{number}") for number in range(1, size + 1)])
+        return self.member_entries
+
+    def call_after_change(self, change: str, callback: Callable[[], object]) -> None:
+        """Call ``callback`` right after the given change, which is a line in ``FakeCluster.history``."""
+
+        class History(list[str]):
+            def append(self, line: str) -> None:
+                super().append(line)
+                if line == change:
+                    callback()
+
+        self.etcd.history = History()
+
+    def terminate(self, entry: str) -> None:
+        instance = get_entry_instance(entry)
+        if instance in self.instances.protected:
+            return
+        self.instances.terminated.add(instance)
+        identity = self.machines.pop(instance).identity
+        voting = {member.id for member in self.etcd.voters if identity.peer_url in member.peer_urls}
+        assert not voting or "Delete Cluster" in self.event_summaries, (
+            f"the instance of a voter was terminated: {entry}"
+        )
+        self.etcd.down |= {member.id for member in self.etcd.members if identity.peer_url in member.peer_urls}
+
+    def kill(self, number: int) -> None:
+        self.etcd.down |= {voter.id for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
+
+    def restart(self, number: int) -> None:
+        self.etcd.down -= {voter.id for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
+
+    def list_member_names(self) -> list[str]:
+        return sorted(member.name for member in self.etcd.voters)
+
+    # --- The agents' responses to the function ---
+
+    def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
+        return {identity: self._build_status(identity) for identity in identities}
+
+    def sample_cpu(self, identity: Identity) -> CpuSample | None:
+        return self.get_statuses([identity])[identity].cpu
+
+    def request_challenge(self, identity: Identity) -> str:
+        """Respond like an agent that knows no signatures."""
+        if self._find_machine(identity) is None:
+            raise Retryable(f"cannot configure {identity.name}: no answer in time")
+        return ""
+
+    def send_command(self, identity: Identity, text: str) -> None:
+        machine = self._find_machine(identity)
+        if machine is None:
+            raise Retryable(f"cannot configure {identity.name}: no answer in time")
+        if text.startswith("START\n"):  # The instance starts by itself when time passes.
+            assert text == f"START\n{machine.certificate}{machine.revoked}"
+            return
+        if text.startswith("DRAIN\n"):
+            assert machine.drains, "an older instance does not know this order"
+            shown = self.etcd.presented_credentials[-1]
+            assert text == f"DRAIN\n{shown.certificate if shown else ''}"
+            (machine.draining,) = (
+                voter.id for voter in self.etcd.voters if identity.peer_url in voter.peer_urls
+            )
+            machine.drained_at.append(self.clock.now)
+            self.etcd.hidden.add(machine.draining)
+            return
+        if text.startswith(("SEND=", "WAKE\n")):
+            self._handle_upload_or_wake_command(
+                machine, *text.partition("\n")[0].removeprefix("SEND=").split()
+            )
+            return
+        if self.tls:
+            machine.certificate, machine.revoked = (
+                re.search(rf"(-----BEGIN {kind}-----[^-]+-----END {kind}-----\n)+", text)[0]  # type: ignore[index]
+                for kind in ("CERTIFICATE", "X509 CRL")
+            )
+        if self.tls and text.startswith(machine.certificate + machine.revoked):
+            self._handle_trust_command(machine, text.removeprefix(machine.certificate + machine.revoked))
+            return
+        if text.startswith("REST\n"):
+            machine.stopped = True
+            self.etcd.down |= {
+                member.id for member in self.etcd.members if identity.peer_url in member.peer_urls
+            }
+            self.etcd.history.append(f"rest {identity.name}")
+        else:
+            self._handle_join_command(machine, text)
+
+    def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
+        identity = machine.identity
+        initial = re.match(
+            r"ETCD_INITIAL_CLUSTER=([A-Za-z0-9_.:/=,-]+)\nETCD_INITIAL_CLUSTER_STATE=(new|existing)\n", text
+        )
+        assert initial, text
+        assert self.tls == ("BEGIN CERTIFICATE" in text) == ("BEGIN X509 CRL" in text), text
+        if initial[2] == "new":
+            restored = re.search(r"^RESTORE=(data -|https:\S+ \w{64})(?: (\d+))?$", text, re.MULTILINE)
+            if machine.has_data and not (machine.stopped and restored):
+                raise Retryable(f"cannot configure {identity.name}: refused: it has data")
+            if machine.unrestorable:
+                machine.join_command = text
+                return
+            others = [other for other in self.machines.values() if other is not machine and other.has_data]
+            assert all(other.stopped for other in others), "two clusters"
+            token = re.search(r"^ETCD_INITIAL_CLUSTER_TOKEN=(\S+)$", text, re.MULTILINE)
+            fresh = FakeCluster.bootstrap(
+                self.clock, [identity.address], token[1] if token else "t", tls=self.tls
+            )
+            if restored:
+                self.etcd.history.append(f"begin {identity.name} {restored[1].split()[0]}")
+                machine.revision += int(restored[2] or 10**9)
+            self.etcd.members = [replace(fresh.members[0], name=identity.name)]
+            self.etcd.leader, self.etcd.cluster_id = fresh.leader, fresh.cluster_id
+            self.etcd.started_at = fresh.started_at
+            self.etcd.versions = {fresh.leader: machine.version}
+            machine.has_data = True
+        machine.initial_size, machine.join_command, machine.joined_at = initial[1].count("="), text, None
+        machine.data_member_id, machine.stopped = 0, False
+
+    def _handle_upload_or_wake_command(
+        self, machine: FakeMachine, name: str, _: str = "", url: str = ""
+    ) -> None:
+        assert machine.upload, "an older instance does not know this order"
+        if name == "WAKE":
+            assert machine.stopped or "RESTORE=" not in machine.join_command, (
+                "the old cluster wakes beside a new one"
+            )
+            machine.stopped, machine.join_command = False, ""
+            self.etcd.down -= {
+                member.id for member in self.etcd.members if member.name == machine.identity.name
+            }
+            self.etcd.history.append(f"wake {machine.identity.name}")
+            return
+        revision, sends = machine.revision * machine.has_data, bool(url) and not machine.unsendable
+        machine.upload = UploadResult(
+            name, revision, int(sends), "curl: (28) Connection timed out" * machine.unsendable
+        )
+        if sends:
+            uri = url.replace("https://", "s3://")
+            self.bucket.restorations[uri] = RestoreSnapshot(uri, "1" * 64, 1000, revision=revision)
+            self.bucket.surveys[uri] = machine.survey
+
+    def _build_status(self, identity: Identity) -> InstanceStatus:
+        machine = self._find_machine(identity)
+        if machine is None:
+            return InstanceStatus()
+        if self.clock.now < machine.ready_at:
+            return InstanceStatus(INSTALLING)
+        instance = next(name for name, candidate in self.machines.items() if candidate is machine)
+        if instance in self.broken:
+            return InstanceStatus(FAILED, last_message=self.broken[instance])
+        # After joining, an instance still reports why its etcd exited earlier.
+        reaches = machine.initial_size > len(self.etcd.members) or machine.data_member_id > 0
+        last_message = "member count is unequal" if reaches else "cannot fetch cluster info"
+        if machine.data_member_id and all(
+            machine.data_member_id != member.id for member in self.etcd.members
+        ):
+            last_message = "the member has been permanently removed from the cluster"
+        if machine.unrestorable and "RESTORE=" in machine.join_command:
+            last_message = "cannot restore: no space left on device"
+        key = get_instance_public_key() if self.tls else ""
+        certificates = (key, machine.certificate, machine.authorities)
+        return InstanceStatus(
+            READY,
+            machine.version,
+            last_message,
+            *certificates,
+            joined=machine.joined_at is not None or (machine.has_data and machine.initial_size == 1),
+            stopped=machine.stopped,
+            upload=machine.upload,
+            supports_drain=machine.drains,
+            revision=machine.revision if machine.stopped and machine.has_data else 0,
+        )
+
+    def _handle_trust_command(self, machine: FakeMachine, text: str) -> None:
+        """Make the instance trust other certificate authorities and restart etcd, if the command has a voucher."""
+        authorities, voucher, rest = text.partition("-----BEGIN VOUCHER-----")
+        if voucher:
+            assert rest.count("BEGIN") == 0, text
+            member = next(
+                listed for listed in self.etcd.members if machine.identity.peer_url in listed.peer_urls
+            )
+            assert not self.etcd.down, f"{member.name} restarts while another one is down"
+            machine.authorities = authorities.replace("AUTHORITY", "CERTIFICATE")
+            machine.restarts_until = self.clock.now + RESTART_SECONDS
+            self.etcd.down.add(member.id)
+            self.etcd.history.append(f"restart {member.name}")
+
+    def _find_machine(self, identity: Identity) -> FakeMachine | None:
+        return next((machine for machine in self.machines.values() if machine.identity == identity), None)
+
+    def tick(self) -> None:
+        """Advance the simulation to the current time.
+
+        Drains and restarts end when their time is up. An etcd joins if its join command lists as many members as
+        the cluster has.
+        """
+        for restarting in self.machines.values():
+            if restarting.draining and self.clock.now >= restarting.drained_at[-1] + DRAIN_SECONDS:
+                self.etcd.hidden.discard(restarting.draining)
+                restarting.draining = 0
+            if 0 < restarting.restarts_until <= self.clock.now:
+                restarting.restarts_until = 0
+                self.etcd.down -= {
+                    listed.id
+                    for listed in self.etcd.members
+                    if restarting.identity.peer_url in listed.peer_urls
+                }
+        for member in self.etcd.members:
+            machine = next(
+                (
+                    candidate
+                    for candidate in self.machines.values()
+                    if candidate.identity.peer_url in member.peer_urls
+                ),
+                None,
+            )
+            if member.started:
+                self._unstarted.pop(member.id, None)
+            elif (
+                machine
+                and machine.data_member_id in {0, member.id}
+                and (machine.joined_at is not None or machine.initial_size == len(self.etcd.members))
+            ):
+                machine.data_member_id = member.id
+                machine.joined_at = self.clock.now if machine.joined_at is None else machine.joined_at
+                if self.clock.now - machine.joined_at >= self.data_seconds:
+                    self.etcd.start_member(machine.identity.address, machine.identity.name, machine.version)
+                    machine.has_data = True
+            else:
+                since = self._unstarted.setdefault(member.id, self.clock.now)
+                self.longest_unstarted = max(self.longest_unstarted, self.clock.now - since)

@@ -1,0 +1,1 @@
+"""Boot instances from their UserData, and limit their disks and memory."""

@@ -1,0 +1,1 @@
+"""Run real Patroni clusters, and act as their operator."""

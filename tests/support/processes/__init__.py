@@ -1,0 +1,1 @@
+"""Run real etcd and its real clients as local processes."""

@@ -1,0 +1,1 @@
+"""Inspect the stacks that a test has deployed in the playground."""
