@@ -19,9 +19,10 @@ from typing import cast
 import pytest
 
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.aws.ec2 import Instances, S3Endpoints
+from etcd_resize.aws.ec2 import Instances
 from etcd_resize.aws.multipart import PART_BYTES
 from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.aws.vpc import S3Endpoints
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Overtaken, Refused, Retryable

@@ -23,8 +23,8 @@ from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.apis import Stacks
-from etcd_resize.aws.ec2 import NetworkInterfaces, S3Endpoints
 from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.aws.vpc import NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records

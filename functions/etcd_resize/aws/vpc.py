@@ -1,0 +1,165 @@
+"""Wrap the API of EC2 for the members' network interfaces and the S3 endpoints of their VPC."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from etcd_resize.aws import (
+    NOT_TERMINATED_FILTER,
+    PROVIDER_TAG,
+    find_instances,
+    format_tags,
+    lazy_client,
+    parse_tags,
+    translate_aws_errors,
+)
+from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
+from etcd_resize.planning.vpc import (
+    CreateEndpoint,
+    DeleteEndpoint,
+    EndpointStep,
+    GatewayEndpoint,
+    MoveRouteTables,
+    TagEndpoint,
+    UntagEndpoint,
+)
+
+_DELETED_ENDPOINT_STATES = ("deleting", "deleted")
+
+
+class NetworkInterfaces:
+    """A client for the members' network interfaces. Every method raises Refused if an EC2 call fails."""
+
+    _ec2 = lazy_client("ec2")
+
+    def has_member_instances(self, provider: str) -> bool:
+        """Return whether the Lambda function with the ARN ``provider`` still manages any EC2 instance.
+
+        The instances are found by their tag. Terminated instances are ignored.
+        """
+        return bool(_find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))
+
+    def find_member_vpcs(self, provider: str) -> set[str]:
+        """Return the VPC IDs of the instances that are tagged with the Lambda ARN ``provider``.
+
+        Terminated instances are ignored.
+        """
+        members = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
+        return {member["VpcId"] for member in members if member.get("VpcId")}
+
+    def find_provider_function_arns(self, members: Mapping[str, str]) -> set[str]:
+        """Return the ARNs of the Lambda functions that manage these members, from the tags of their instances.
+
+        ``members`` maps each member's address to its name. Terminated instances are ignored.
+        """
+        criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
+        instances = _find_live_instances(self._ec2, criteria) if members else []
+        return {tags[PROVIDER_TAG] for tags in map(parse_tags, instances) if PROVIDER_TAG in tags}
+
+    def has_public_ip_on_launch(self, subnet: str) -> bool:
+        """Return whether instances in the subnet get a public address by default."""
+        with translate_aws_errors(f"look up the subnet {subnet}"):
+            response = self._ec2.describe_subnets(SubnetIds=[subnet])["Subnets"]
+        return bool(response[0]["MapPublicIpOnLaunch"])
+
+    def set_public_address(self, interface: str, *, public: bool) -> None:
+        """Add or remove the public address of a network interface. This also works while its instance is running."""
+        with translate_aws_errors(f"change the public address of {interface}"):
+            self._ec2.modify_network_interface_attribute(
+                NetworkInterfaceId=interface, AssociatePublicIpAddress=public
+            )
+
+
+class S3Endpoints:
+    """A client for the S3 gateway endpoints of one VPC. Every method raises Refused if an EC2 call fails.
+
+    ``token`` is an idempotency token, and must be new for each event. With it, EC2 creates an endpoint only once,
+    even if it is slow to list the endpoint.
+    """
+
+    _ec2 = lazy_client("ec2")
+
+    def __init__(self, vpc: str, token: str) -> None:
+        self._vpc = vpc
+        self._token = token
+
+    @property
+    def _service_name(self) -> str:
+        return f"com.amazonaws.{self._ec2.meta.region_name}.s3"
+
+    def list_endpoints(self) -> list[GatewayEndpoint]:
+        """Return the VPC's S3 gateway endpoints that are not being deleted, sorted by ID."""
+        descriptions = self._describe_endpoints({"vpc-id": self._vpc, "service-name": self._service_name})
+        endpoints = [
+            GatewayEndpoint(
+                endpoint["VpcEndpointId"], frozenset(endpoint.get("RouteTableIds", ())), parse_tags(endpoint)
+            )
+            for endpoint in descriptions
+            if endpoint["VpcEndpointType"] == "Gateway"
+            and endpoint["State"].lower() not in _DELETED_ENDPOINT_STATES
+        ]
+        return sorted(endpoints, key=lambda endpoint: endpoint.id)
+
+    def are_needed_by_any_cluster(self) -> bool:
+        """Return whether the VPC still has members of any cluster that etcd-resize manages."""
+        return bool(_find_live_instances(self._ec2, {"vpc-id": [self._vpc], "tag-key": [PROVIDER_TAG]}))
+
+    def apply_step(self, step: EndpointStep) -> None:
+        """Create, delete, tag or untag an S3 gateway endpoint, or move its route tables, as ``step`` says."""
+        match step:
+            case CreateEndpoint():
+                self._create_endpoint(step)
+            case MoveRouteTables(tables, source, target):
+                for endpoint, change in ((source, "RemoveRouteTableIds"), (target, "AddRouteTableIds")):
+                    if endpoint:
+                        self._modify_route_tables(endpoint, {change: sorted(tables)})
+            case TagEndpoint(endpoint, tags):
+                with translate_aws_errors(f"tag {endpoint}"):
+                    self._ec2.create_tags(Resources=[endpoint], Tags=format_tags(tags))
+            case UntagEndpoint(endpoint, keys):
+                with translate_aws_errors(f"remove tags of {endpoint}"):
+                    self._ec2.delete_tags(Resources=[endpoint], Tags=[{"Key": key} for key in sorted(keys)])
+            case DeleteEndpoint(endpoint):
+                with translate_aws_errors(f"delete {endpoint}"):
+                    response = self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
+                for failed in response.get("Unsuccessful", []):
+                    raise Refused(
+                        f"cannot delete {endpoint}: {failed['Error']['Message']}", RETRY_LATER_REMEDY
+                    )
+
+    def _create_endpoint(self, step: CreateEndpoint) -> None:
+        """Create a gateway endpoint, and copy the policy of the endpoint in ``step.copy_policy_from``, if any."""
+        original = (
+            self._describe_endpoints({"vpc-endpoint-id": step.copy_policy_from})[0]
+            if step.copy_policy_from
+            else {}
+        )
+        policy = {"PolicyDocument": original["PolicyDocument"]} if original.get("PolicyDocument") else {}
+        with translate_aws_errors(f"create an endpoint for S3 in {self._vpc}"):
+            self._ec2.create_vpc_endpoint(
+                ClientToken=f"{self._token}{step.copy_policy_from}",
+                VpcEndpointType="Gateway",
+                VpcId=self._vpc,
+                ServiceName=self._service_name,
+                RouteTableIds=sorted(step.tables),
+                TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": format_tags(step.tags)}],
+                **policy,
+            )
+
+    def _modify_route_tables(self, endpoint: str, change: Mapping[str, list[str]]) -> None:
+        with translate_aws_errors(f"change the route tables of {endpoint}"):
+            self._ec2.modify_vpc_endpoint(VpcEndpointId=endpoint, **change)
+
+    def _describe_endpoints(self, filters: Mapping[str, str]) -> list[dict[str, Any]]:
+        with translate_aws_errors(f"look up the endpoints of {self._vpc}"):
+            response: list[dict[str, Any]] = self._ec2.describe_vpc_endpoints(
+                Filters=[{"Name": name, "Values": [value]} for name, value in filters.items()]
+            )["VpcEndpoints"]
+        return response
+
+
+def _find_live_instances(ec2: Any, criteria: Mapping[str, list[str]]) -> list[dict[str, Any]]:
+    """Return the instances that match these filters, and are not terminated."""
+    with translate_aws_errors("look up the members"):
+        return find_instances(ec2, {**criteria, **NOT_TERMINATED_FILTER})
