@@ -11,8 +11,8 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from etcd_resize.engine import executor
-from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine import snapshots
+from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import Attributes, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, Refused
@@ -74,7 +74,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:
         comparable = housekeeping.can_pause_for_hashing(step.source)
-        attributes["Snapshot"] = executor.take_snapshot(
+        attributes["Snapshot"] = snapshots.take_snapshot(
             context.stack, context.gateway, step.source, comparable=comparable
         )
         attributes["Source"] = step.source.name

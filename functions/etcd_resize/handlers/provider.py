@@ -39,6 +39,7 @@ from etcd_resize.cloudformation.request import (
     normalize_event,
     parse_request,
 )
+from etcd_resize.engine.deletion import ensure_state_exists_before_deletion
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack, is_rollback_request
 from etcd_resize.errors import (
@@ -57,7 +58,6 @@ from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
 from etcd_resize.recovery import prefix_restore, procedure
 from etcd_resize.resources import cluster, member, settings
-from etcd_resize.resources.cluster import ensure_state_exists_before_deletion
 
 logger = logging.getLogger(__name__)
 

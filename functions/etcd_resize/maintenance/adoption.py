@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from typing import Any
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.engine.executor import ControlLoop, StepHandler
+from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, Problem, Refused

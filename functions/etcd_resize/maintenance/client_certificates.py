@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
-from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable

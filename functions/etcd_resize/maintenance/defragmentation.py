@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from etcd_resize.engine import executor
-from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import GaveUp, Retryable
@@ -65,7 +65,7 @@ class Defragmentation:
     def run(self) -> Attributes:
         """Defragment the members, and return their database sizes before and after."""
         context = self.context
-        handlers: dict[type, executor.StepHandler] = {
+        handlers: dict[type, StepHandler] = {
             MoveLeader: lambda step: context.gateway.move_leader(step.leader, step.target),
             Drain: self._limit_attempts(self._drain_member),
             Defragment: self._limit_attempts(self._defragment_member),
@@ -86,7 +86,7 @@ class Defragmentation:
         warning = releases.describe_defragmentation_risk(member.health.version for member in view.members)
         return {**result, "Warning": warning} if changes and warning else result
 
-    def _limit_attempts(self, handler: executor.StepHandler) -> executor.StepHandler:
+    def _limit_attempts(self, handler: StepHandler) -> StepHandler:
         """Wrap a step handler so that it raises GaveUp after repeated failures for the same member.
 
         The control loop would otherwise repeat the step until the Lambda function times out.

@@ -11,7 +11,7 @@ from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
-from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway

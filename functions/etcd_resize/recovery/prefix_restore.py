@@ -26,7 +26,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
-from etcd_resize.engine import executor
+from etcd_resize.engine import snapshots
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
@@ -251,7 +251,7 @@ class PrefixRestore:
 
     def _take_backup(self, view: ClusterView) -> str:
         try:
-            return executor.take_snapshot(self._stack, self._gateway, choose_snapshot_source(view))
+            return snapshots.take_snapshot(self._stack, self._gateway, choose_snapshot_source(view))
         except EtcdResizeError as error:
             raise error.with_context("no key was written, because the snapshot before it failed") from error
 

@@ -25,8 +25,9 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterPro
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase, backfill_recovery_record
 from etcd_resize.engine.dns import DnsPublisher
-from etcd_resize.engine.executor import StepExecutor, take_snapshot
+from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Services
+from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import (
     REPAIR_COMMAND,

@@ -29,8 +29,8 @@ from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import ca_import, existing_cluster, new_members, ownership
+from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
-from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import (

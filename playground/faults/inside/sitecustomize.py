@@ -145,7 +145,7 @@ def patch_health_timeout(module: ModuleType) -> None:
     module.HEALTH_TIMEOUT_SECONDS = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
 
 
-def add_injection_points_to_executor(module: ModuleType) -> None:
+def add_injection_points_to_control_loop(module: ModuleType) -> None:
     """Add fault injection points before and after each step that the control loop applies to the cluster."""
     add_injection_points_around(
         module.ControlLoop,
@@ -325,7 +325,7 @@ class ResponseBody:
 PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.planning.rules": patch_health_timeout,
     "etcd_resize.engine.stack": add_injection_points_to_lock,
-    "etcd_resize.engine.executor": add_injection_points_to_executor,
+    "etcd_resize.engine.control_loop": add_injection_points_to_control_loop,
     "etcd_resize.resources.cluster": add_injection_points_to_cluster_resource,
     "etcd_resize.engine.services": install_skewed_clock,
     "etcd_resize.etcd.proxy_client": add_injection_points_to_proxy_client,

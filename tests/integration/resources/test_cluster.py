@@ -53,7 +53,7 @@ def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The timeout for an unreachable cluster is zero here. It must not apply, because this cluster responds."""
-    monkeypatch.setattr("etcd_resize.resources.cluster.FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("etcd_resize.engine.deletion.FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS", 0.0)
     stack.resize(3)
     wait_for_healthy_cluster(stack.endpoints, 3)
     store, sources = stack.bucket.upload_snapshot, list[str]()
@@ -74,7 +74,7 @@ def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
 def test_stack_with_a_dead_cluster_can_be_deleted(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcd_resize.resources.cluster.FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr("etcd_resize.engine.deletion.FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS", 0.5)
     stack.resize(3)
     for number in (1, 2, 3):
         stack.kill(number)

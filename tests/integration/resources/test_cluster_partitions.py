@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import pytest
 
 from etcd_resize.cloudformation.request import parse_request
-from etcd_resize.engine import executor
+from etcd_resize.engine import control_loop
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers import provider
@@ -196,7 +196,7 @@ def handle_event(
     event: dict[str, Any], bucket: FakeBucket, instances: FakeInstances, budget: float, health_timeout: float
 ) -> tuple[dict[str, str] | EtcdResizeError, FakeBucket, FakeInstances]:
     """Handle an event as the function does, and return its response or error, the bucket and the instances."""
-    for module in (rules, resize, executor, cluster):
+    for module in (rules, resize, control_loop, cluster):
         assert hasattr(module, "HEALTH_TIMEOUT_SECONDS"), module
         module.HEALTH_TIMEOUT_SECONDS = health_timeout  # type: ignore[attr-defined]
     response: dict[str, str] | EtcdResizeError

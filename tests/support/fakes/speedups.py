@@ -36,7 +36,7 @@ def speed_up_fake_stacks() -> Iterator[None]:
     Fakes respond immediately, so they need no threads.
     """
     with (
-        patch("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 2.0),
+        patch("etcd_resize.engine.control_loop.POLL_INTERVAL_SECONDS", 2.0),
         patch("etcd_resize.instance.userdata.render", _cached_render),
         patch("etcd_resize.instance.userdata.encode", _cached_encode),
         patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),

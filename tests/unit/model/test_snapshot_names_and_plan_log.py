@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.plan import MoveLeader, Plan, Promote, Wait, parse_first_step_from_log_line
 from etcd_resize.model.snapshot_names import SnapshotName

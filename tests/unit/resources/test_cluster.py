@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS, ControlLoop
+from etcd_resize.engine.control_loop import ControlLoop
+from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Overtaken, Refused, Unanswered
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Member
@@ -27,7 +28,7 @@ def test_growth_to_seven_members_boots_instances_in_parallel() -> None:
 
 
 def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr("etcd_resize.engine.control_loop.POLL_INTERVAL_SECONDS", 0.1)
     clock, poll_times = FakeClock(), list[float]()
     arrived = clock.now + 120
     wait = Wait("data", "it receives its data", poll_quickly=True)

@@ -1,0 +1,233 @@
+"""Execute a plan: observe the cluster, plan, apply the first step, and observe again.
+
+``ControlLoop`` is the only control loop of the package. It knows nothing about resources or rules. It only tracks
+how long it has waited, and fails with the last reason for waiting when a timeout expires.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import takewhile
+from typing import Any, TypeAlias, TypeVar
+
+from etcd_resize.errors import GaveUp, OutOfTime, Refused, Retryable
+from etcd_resize.model.plan import (
+    CHECK_STATUS_REMEDY,
+    PLAN_LOG_PREFIX,
+    Clock,
+    Defragment,
+    DisarmAlarm,
+    Drain,
+    JoinCommand,
+    Plan,
+    Promote,
+    ProtectInstance,
+    Refuse,
+    RemoveMember,
+    RestartMember,
+    StartEtcd,
+    Step,
+    StopEtcd,
+    TakeSnapshot,
+    UnprotectInstance,
+    Wait,
+    WaitUntilStable,
+)
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
+
+POLL_INTERVAL_SECONDS = 0.1
+"""The pause between two observations."""
+BACKOFF_FRACTION = 0.03
+"""In a wait that is usually short, the pause is this fraction of the time waited so far. The pause grows because
+the members are already busy while one of them receives a large database."""
+MAX_BACKOFF_SECONDS = 1.0
+WAIT_LOG_INTERVAL_SECONDS = 10.0
+"""How often a wait is logged, so that a user who watches the log sees that the function is alive."""
+
+logger = logging.getLogger(__name__)
+
+ObservationT = TypeVar("ObservationT")
+StepHandler: TypeAlias = Callable[[Any], None]
+
+
+@dataclass
+class ControlLoop:
+    """A control loop that observes, plans and applies the first step, until the plan is empty."""
+
+    handlers: Mapping[type, StepHandler]
+    """The function that applies a step, by the type of the step."""
+    clock: Clock
+    deadline: float
+    """The deadline in monotonic seconds. It limits waiting, but does not interrupt a step that has begun."""
+    progress: Progress = field(default_factory=Progress)
+    _wait_cause: str = ""
+    _waiting_since: float = 0.0
+    _wait_logged_at: float = 0.0
+    _healthy_since: float | None = None
+    _last_logged_plan: str = ""
+
+    def run(
+        self, observe: Callable[[], ObservationT], plan: Callable[[ObservationT, Progress], Plan]
+    ) -> ObservationT:
+        """Observe, plan and apply steps until the plan is empty, and return the last observation.
+
+        ``observe`` raises Retryable if no member responds, and is then retried. Raises Refused, GaveUp or
+        OutOfTime.
+        """
+        while True:
+            try:
+                observed = observe()
+            except Retryable as observe_error:
+                self._sleep_or_raise_on_timeout(
+                    Wait(
+                        "silence",
+                        observe_error.problem.text,
+                        HEALTH_TIMEOUT_SECONDS,
+                        remedy=observe_error.problem.remedy,
+                    )
+                )
+                continue
+            current_plan = plan(observed, self.progress)
+            self._log_plan_if_changed(current_plan)
+            if not current_plan.steps:
+                return observed
+            step = current_plan.steps[0]
+            try:
+                for step in _get_next_step_batch(current_plan.steps):
+                    self._apply_step(step)
+            except Retryable as step_error:
+                wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
+                if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
+                    self._sleep_or_raise_on_timeout(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
+                else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
+                    self._sleep_or_raise_on_timeout(replace(wait, poll_quickly=True))
+
+    def apply_steps(self, steps: Iterable[Step]) -> None:
+        """Apply the steps in order, without observing the cluster between them."""
+        for step in steps:
+            self._apply_step(step)
+
+    def _apply_step(self, step: Step) -> None:
+        """Apply one step, and record it in ``progress``."""
+        if isinstance(step, Refuse):
+            raise Refused(step.reason, step.remedy)
+        if isinstance(step, Wait):
+            self._sleep_or_raise_on_timeout(step)
+            return
+        if isinstance(step, WaitUntilStable):
+            self._track_healthy_time_and_sleep()
+            return
+        self.handlers[type(step)](step)
+        if not (isinstance(step, JoinCommand) and step.sent_early):
+            self._wait_cause = ""
+        self.progress = _advance_progress(step, self.progress)
+        if not self.progress.healthy_for:
+            self._healthy_since = None
+
+    def _track_healthy_time_and_sleep(self) -> None:
+        """Update how long the members have been healthy without interruption, and sleep for one poll interval."""
+        now = self.clock.monotonic()
+        self._wait_cause = ""
+        if self._healthy_since is None:
+            self._healthy_since = now
+        self.progress = replace(self.progress, healthy_for=now - self._healthy_since)
+        self._sleep_within_deadline(
+            "the members have not been healthy for long enough", POLL_INTERVAL_SECONDS
+        )
+
+    def _sleep_or_raise_on_timeout(self, wait: Wait) -> None:
+        """Sleep until the next poll, or raise GaveUp if the loop has already waited too long for the same cause.
+
+        The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed.
+        """
+        now = self.clock.monotonic()
+        if wait.restarts_stabilization:
+            self._healthy_since = None
+            self.progress = replace(self.progress, healthy_for=0.0)
+        if wait.cause != self._wait_cause:
+            self._wait_cause, self._waiting_since = wait.cause, now
+        self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)
+        if now - self._waiting_since >= wait.timeout:
+            raise GaveUp(
+                f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
+                wait.remedy or CHECK_STATUS_REMEDY,
+            )
+        if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
+            self._wait_logged_at = now
+            logger.info("waiting: %s", wait.reason)
+        seconds = POLL_INTERVAL_SECONDS
+        if wait.poll_quickly:
+            seconds = min(
+                max(POLL_INTERVAL_SECONDS / 5, BACKOFF_FRACTION * (now - self._waiting_since)),
+                MAX_BACKOFF_SECONDS,
+            )
+        self._sleep_within_deadline(wait.reason, seconds, wait.remedy)
+
+    def _sleep_within_deadline(self, reason: str, seconds: float, remedy: str = "") -> None:
+        """Sleep for ``seconds``, but not past the deadline. Raises OutOfTime if the deadline has passed."""
+        remaining = self.deadline - self.clock.monotonic()
+        if remaining <= 0:
+            raise OutOfTime(f"{reason} (timed out)", remedy or CHECK_STATUS_REMEDY)
+        self.clock.sleep(min(seconds, remaining))
+
+    def _log_plan_if_changed(self, plan: Plan) -> None:
+        if str(plan) != self._last_logged_plan:
+            self._last_logged_plan = str(plan)
+            logger.info("%s%s", PLAN_LOG_PREFIX, plan)
+
+
+def _get_next_step_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
+    """Return the first steps of a plan, as many as can be applied before the cluster must be observed again.
+
+    The batch has the first step, and the steps directly after it that do not change etcd's membership.
+    """
+    return (
+        steps[0],
+        *takewhile(
+            lambda step: isinstance(step, JoinCommand | StopEtcd | StartEtcd | ProtectInstance), steps[1:]
+        ),
+    )
+
+
+def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901 - one case for each step
+    """Return a copy of the control loop's progress that records ``step`` as applied."""
+    match step:
+        case JoinCommand():
+            changes = {
+                "accepted_commands": progress.accepted_commands | {step},
+                "joined": progress.joined or step.state == "new",
+            }
+            changes |= {"waited_for": "", "waited": 0.0}
+        case StartEtcd():
+            changes = {"started": progress.started | {step}}
+        case Promote() | RestartMember():
+            changes = {"joined": True, "left": False, "healthy_for": 0.0}
+        case RemoveMember():  # A member that rejoins needs a new join command.
+            unstarted = () if step.member.started else step.member.peer_urls
+            changes = {
+                "left": True,
+                "healthy_for": 0.0,
+                "disarmed": False,
+                "accepted_commands": frozenset(),
+                "started": frozenset(),
+                "waited_for": "",
+                "waited": 0.0,
+                "unstarted": (*progress.unstarted, *unstarted),
+            }
+        case TakeSnapshot():
+            changes = {"snapshot_taken": True}
+        case DisarmAlarm():
+            changes = {"disarmed": True}
+        case Drain():
+            changes = {"drained": progress.drained | {step.member.id}}
+        case Defragment():
+            changes = {"defragmented": progress.defragmented | {step.member.id}}
+        case ProtectInstance():
+            changes = {"protected": progress.protected | {step.instance}}
+        case UnprotectInstance():
+            changes = {"unprotected": progress.unprotected | {step.instance}}
+        case _:
+            changes = {}
+    return replace(progress, **changes)  # type: ignore[arg-type]

@@ -1,0 +1,201 @@
+"""Prepare the deletion of a whole cluster: take a final snapshot, and unprotect all instances."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+
+from etcd_resize.aws import Forbidden
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import GaveUp, Missing, Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
+from etcd_resize.planning import resize
+from etcd_resize.planning.rules import format_member_labels
+
+FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS = 5.0
+"""How long the deletion of a stack waits for a cluster whose members do not respond."""
+CONNECT_RETRY_INTERVAL_SECONDS = 0.5
+"""The pause between two attempts to reach the cluster."""
+
+logger = logging.getLogger(__name__)
+
+
+def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
+    """Make sure that the stack's bucket has the objects that are needed to delete the cluster.
+
+    If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
+
+    If other deleted objects make a final snapshot impossible, this protects all instances and raises Missing. The
+    protection is needed because CloudFormation terminates the instances even after a refusal.
+    """
+    services = stack.services
+    state, version = services.state_store.read_state(stack.prefix)
+    if not version:
+        stored = services.state_store.read_settings(stack.prefix)
+        tls = bool(stored and dict(stored.properties).get("Tls") == "on")
+        parsed_members = (
+            DesiredMember.parse(str(text)) for text in dict(request.raw_properties).get("Members", ())
+        )
+        desired_members = tuple(
+            desired.with_cluster(stack.cluster, tls=tls) for desired in parsed_members if desired
+        )
+        members = tuple(ManagedMember(desired, protected=True) for desired in desired_members)
+        state = State(
+            request.stack_id,
+            reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
+            members=members,
+        )
+        services.state_store.write_state(request.prefix, state, version)
+    if not state.members or state.deleting:
+        return
+    try:
+        stack.check_snapshot_prerequisites_exist()
+    except Missing:
+        for managed in state.members:
+            with suppress(Refused):  # The instance may no longer exist.
+                services.instances.protect(managed.instance)
+        raise
+
+
+def take_final_snapshot_and_unprotect_instances(executor: StepExecutor) -> None:
+    """Take a final snapshot, and turn off termination protection so that the instances can be deleted.
+
+    Raises Refused if a recovery is unfinished, or if the cluster is healthy but the snapshot fails. A deletion is
+    also refused if an update caused it, or if it would cost members of another stack their quorum. All instances
+    then stay protected.
+    """
+    stack, state = executor.stack, executor.stack.state
+    if state.recovery.unfinished and not state.deleting:
+        raise Refused(
+            "the data of the cluster is only on its instances", "run etcd-resize repair, then delete it"
+        )
+    if state.has_data and not state.deleting:
+        _take_final_snapshot(executor)
+        _check_not_deleted_by_update(executor)
+    stack.lock.write_state(replace(stack.state, deleting=True))
+    is_protection_enabled = stack.settings.protect  # The stored state may not record every protection.
+    protected_instances = [
+        managed.instance
+        for managed in state.members
+        if managed.protected or (is_protection_enabled and managed.instance)
+    ]
+    for instance in protected_instances:
+        stack.services.instances.unprotect(instance)
+    executor.wait_until_unprotected(protected_instances)
+
+
+def _check_not_deleted_by_update(executor: StepExecutor) -> None:
+    """Raise Refused if a stack update is deleting the cluster, because the new template has no cluster.
+
+    Such a deletion is a mistake. CloudFormation still deletes the other resources, but EC2 keeps the protected
+    instances. The check applies only to the stack that owns the function. A stack that uses the function of another
+    stack may remove its cluster.
+    """
+    name = executor.stack.name
+    if not str(dict(executor.request.raw_properties).get("ServiceToken", "")).endswith(
+        f":{name}-etcd-resize"
+    ):
+        return
+    try:
+        status = executor.stack.services.stacks.describe(name).status
+    except Forbidden:
+        raise
+    except Refused as reason:
+        logger.warning("cannot check whether the whole stack is being deleted: %s", reason)
+        return
+    if status == UPDATE_CLEANUP_STATUS:
+        raise Refused(
+            "the stack got another template, which would delete its cluster",
+            f"to get the data back, create a new stack with RestoreFrom={executor.last_snapshot_uri}",
+        )
+
+
+def _take_final_snapshot(executor: StepExecutor) -> None:
+    """Take the final snapshot before the stack is deleted.
+
+    A cluster without a quorum cannot provide a snapshot, and does not block the deletion.
+
+    Raises Unreached if the proxy function could not be invoked. Raises Refused if the cluster may be healthy,
+    because only the certificates are wrong or instances are stopped.
+    """
+    clock = executor.stack.services.clock
+    deadline = clock.monotonic() + FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS
+    gateway = executor.stack.connect_to_endpoints(executor.stack.state.endpoints)
+    while True:
+        try:
+            view = gateway.view()
+        except Unreached:
+            raise
+        except Retryable as error:
+            if clock.monotonic() >= deadline:
+                if error.problem.kind == "certificate":
+                    raise error.with_context("cannot take the last snapshot") from error
+                _check_no_stopped_instances(executor.stack)
+                logger.warning("there is no last snapshot: %s", error)
+                return
+            clock.sleep(CONNECT_RETRY_INTERVAL_SECONDS)
+        else:
+            break
+    try:
+        executor.create_loop(gateway).run(gateway.view, resize.plan_final_snapshot)
+    except GaveUp as reason:
+        if _may_have_quorum(gateway):
+            raise
+        _check_no_stopped_instances(executor.stack)
+        logger.warning("there is no last snapshot: %s", reason)
+    _check_no_foreign_voters(view, executor)
+
+
+def _check_no_stopped_instances(stack: Stack) -> None:
+    """Raise Refused if any EC2 instance of the stack is stopped, because it may hold the newest data.
+
+    An outage of EC2 does not block the deletion of the stack, but a missing permission does.
+    """
+    instances = [managed.instance for managed in stack.state.members if managed.instance]
+    try:
+        states = {
+            instance: stack.services.instances.get_state_and_scheduled_stop(instance).state
+            for instance in instances
+        }
+    except Forbidden as reason:
+        raise reason.with_context("cannot take the last snapshot, and instances may be stopped") from reason
+    except Refused as reason:
+        logger.warning("cannot check whether instances are stopped: %s", reason)
+        return
+    if stopped := ", ".join(
+        instance for instance, state in states.items() if state in {"stopping", "stopped"}
+    ):
+        raise Refused("cannot take the last snapshot, because instances are stopped", f"start {stopped}")
+
+
+def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
+    """Raise Refused if healthy voters outside this stack would lose their quorum when the stack is deleted.
+
+    CloudFormation deletes the functions even after this refusal, so the final snapshot must be taken first.
+    """
+    own_hosts = executor.stack.state.quotas.keys()
+    foreign_voters = [
+        member for member in view.voters if member.health.serving and not member.hosts & own_hosts
+    ]
+    has_own_voters = any(member.hosts & own_hosts for member in view.voters)
+    if foreign_voters and has_own_voters and view.has_quorum:
+        raise Refused(
+            f"{format_member_labels(foreign_voters)} would lose the quorum",
+            f"delete the stack of these members, then run etcd-resize delete"
+            f" --without-snapshot. The last snapshot is {executor.last_snapshot_uri}",
+        )
+
+
+def _may_have_quorum(gateway: Gateway) -> bool:
+    """Return whether the cluster has a quorum, or True if the Lambda function that queries etcd is unreachable."""
+    try:
+        return gateway.view().has_quorum
+    except Unreached:
+        return True  # The answer is unknown, and True is the safe assumption.
+    except Retryable:
+        return False

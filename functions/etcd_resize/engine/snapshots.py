@@ -1,0 +1,53 @@
+"""Store a snapshot of a member in the bucket, even if the response of the proxy function is lost."""
+
+from __future__ import annotations
+
+import logging
+
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Unanswered
+from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import Member
+
+logger = logging.getLogger(__name__)
+
+SNAPSHOT_POLL_INTERVAL_SECONDS = 5.0
+"""How often the bucket is polled for a snapshot after the proxy function's response was lost."""
+
+
+def take_snapshot(
+    stack: Stack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
+) -> str:
+    """Store a snapshot of the member ``source`` in the bucket, and return its URI.
+
+    With ``last``, it is a final snapshot, which never expires. With ``comparable``, the member also hashes its
+    keys, so that the snapshot check can compare them. If the response of the proxy function is lost, this waits for
+    the snapshot to appear in the bucket.
+    """
+    clock = stack.services.clock
+    deadline = clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
+    name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
+    try:
+        uri = gateway.copy(stack.cluster, name_prefix, source, comparable=comparable)
+    except Unanswered:
+        if not (found_uri := _wait_for_snapshot(stack.services, stack.cluster, name_prefix, deadline)):
+            raise
+        uri = found_uri
+    logger.info("snapshot from %s: %s", source.label, uri)
+    return uri
+
+
+def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadline: float) -> str:
+    """Wait for the snapshot with this name prefix, and return its URI, or an empty string after the deadline.
+
+    The proxy function may still be uploading the snapshot.
+    """
+    while True:
+        newest = services.snapshots.find_newest_snapshot(cluster)
+        if newest and newest[1].rpartition("/")[2].startswith(f"{name_prefix}-"):
+            return newest[1]
+        if services.clock.monotonic() >= deadline:
+            return ""
+        services.clock.sleep(SNAPSHOT_POLL_INTERVAL_SECONDS)
