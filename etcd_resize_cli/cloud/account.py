@@ -12,7 +12,7 @@ import boto3
 from botocore.config import Config
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
-from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.errors import CommandError
 

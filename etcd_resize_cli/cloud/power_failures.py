@@ -17,8 +17,8 @@ from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MalformedRecord
+from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
-from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud.config_folder import get_config_root
 
 FOLDER_NAME = "failed-instances"

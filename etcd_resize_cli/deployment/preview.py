@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, AutomaticReplacement
-from etcd_resize.model.specs import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize_cli.deployment import costs
 
 ResourceChange = Mapping[str, Any]

@@ -15,11 +15,10 @@ from etcd_resize.aws import (
     find_instances,
     parse_tags,
 )
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.report import (
     StoredMember,
 )
-from etcd_resize.model.specs import TERMINATED
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 

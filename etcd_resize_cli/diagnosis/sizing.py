@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
-from etcd_resize.model.specs import MAX_QUOTA_BYTES
+from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.planning.rules import find_volume_size_error
 
 _SIZES_BY_MEMORY = ("nano", "micro", "small", "medium", "large", "xlarge", "2xlarge")

@@ -12,9 +12,9 @@ from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Credentials, DesiredMember, User
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.cloud.account import Account

@@ -11,9 +11,9 @@ from rich.console import Console
 
 from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
+from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
-from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,

@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.report import (
     StoredMember,
 )
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until

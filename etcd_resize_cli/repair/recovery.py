@@ -12,6 +12,7 @@ from typing import Any
 from uuid import uuid4
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.instance_status import READY, UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import (
@@ -25,7 +26,6 @@ from etcd_resize.model.report import (
     HealthReport,
 )
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import READY, UNREACHABLE
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )

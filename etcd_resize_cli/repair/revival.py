@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
-from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,

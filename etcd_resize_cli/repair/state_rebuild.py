@@ -11,9 +11,9 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
 from etcd_resize.instance import base_user_data
+from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import ManagedMember, MemberRecord, State
-from etcd_resize.model.specs import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize_cli.errors import CommandError
 
 UNKNOWN_EXPIRY_TIMESTAMP = 4_102_444_800.0

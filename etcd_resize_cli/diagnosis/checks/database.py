@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS, MAX_QUOTA_BYTES
 from etcd_resize.model.report import HealthReport, ReportedMember
-from etcd_resize.model.specs import ETCD_DEFAULTS, MAX_QUOTA_BYTES
 from etcd_resize.planning.health.assessment import (
     Condition,
 )

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
-from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,

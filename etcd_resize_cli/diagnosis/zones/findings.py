@@ -11,11 +11,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
 from etcd_resize.model.report import (
     HealthReport,
 )
-from etcd_resize.model.specs import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
 from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure

@@ -12,8 +12,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.specs import FAILED_ZONE_STATES
+from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
 from etcd_resize_cli.cloud import networks, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_instance_type

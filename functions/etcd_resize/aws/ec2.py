@@ -24,15 +24,15 @@ from etcd_resize.aws import (
 )
 from etcd_resize.aws.queries import parse_image
 from etcd_resize.errors import RETRY_LATER_REMEDY, NoCapacity, Refused
-from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.records import is_nested_stack
-from etcd_resize.model.specs import (
+from etcd_resize.model.instances import (
     FAILED_ZONE_STATES,
     INSUFFICIENT_CAPACITY_CODE,
     TERMINATED,
     Ec2Status,
     ImageDescription,
 )
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.records import is_nested_stack
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""

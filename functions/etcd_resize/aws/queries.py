@@ -15,7 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import paginate
 from etcd_resize.errors import Refused
 from etcd_resize.model.dns import DnsRecord, get_record_key
-from etcd_resize.model.specs import ImageDescription
+from etcd_resize.model.instances import ImageDescription
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""

@@ -15,22 +15,23 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.options import Options, format_etcd_options, parse_etcd_options
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.membership import DesiredMember, Identity, is_tls
-from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
-from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
-from etcd_resize.model.specs import (
+from etcd_resize.model.etcd_options import (
     ETCD_OPTIONS,
     LAUNCH_SETTING_DEFAULTS,
     MIN_HEARTBEATS_PER_ELECTION,
     OPTIONAL_OPTION_DEFAULTS,
-    EtcdVersion,
+)
+from etcd_resize.model.membership import DesiredMember, Identity, is_tls
+from etcd_resize.model.parsers import (
     Parser,
-    ReleaseArchive,
     make_choice_parser,
     make_integer_parser,
     make_regex_parser,
     make_whitespace_stripping_parser,
 )
+from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
+from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
+from etcd_resize.model.specs import EtcdVersion, ReleaseArchive
 
 SETTINGS_RESOURCE_TYPE = "Custom::EtcdSettings"
 MEMBER_RESOURCE_TYPE = "Custom::EtcdMember"

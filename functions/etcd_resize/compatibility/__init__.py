@@ -29,7 +29,7 @@ Release 0.4 and earlier:
 - ``certificates.authority`` replaces a shared client certificate that has a common name.
 - ``handlers.network`` keeps the public addresses of existing members.
 - ``planning.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
-- ``resources.settings`` and ``planning.replacement`` derive the replacement markers, which were not stored.
+- ``resources.settings.markers`` and ``planning.replacement`` derive the replacement markers, which were not stored.
 - ``instance.agent`` tolerates a negative exit count, and ``instance.instance_files`` ignores ineffective options.
 - ``planning.recovery.plans`` refuses to recover instances that have no command to stop etcd.
 - ``etcd.proxy_client`` omits the argument ``alarm``, which the old proxy function does not know.

@@ -21,6 +21,7 @@ from etcd_resize.instance.agent import (
     build_start_command,
     build_stop_command,
 )
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.plan import (
     AddLearner,
@@ -37,7 +38,6 @@ from etcd_resize.model.plan import (
     UnprotectInstance,
 )
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, build_cluster_token
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import Progress
 
 logger = logging.getLogger(__name__)

@@ -20,13 +20,8 @@ from etcd_resize.instance.instance_files import (
     UNSET_VARIABLES,
     get_etcd_flag_name,
 )
-from etcd_resize.model.specs import (
-    ETCD_OPTIONS,
-    Parser,
-    make_choice_parser,
-    make_integer_parser,
-    make_regex_parser,
-)
+from etcd_resize.model.etcd_options import ETCD_OPTIONS
+from etcd_resize.model.parsers import Parser, make_choice_parser, make_integer_parser, make_regex_parser
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
 """Pairs of an option's name in ``SUPPORTED_OPTIONS`` and its value, sorted by name."""

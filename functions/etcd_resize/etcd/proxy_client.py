@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
 from etcd_resize.model.load import LiveData
 from etcd_resize.model.member_activity import MemberActivity
@@ -28,7 +29,6 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import from_dict
-from etcd_resize.model.specs import InstanceStatus
 
 REQUEST_TIMEOUT_SECONDS = 40.0
 """How long the proxy function may take to respond. Only a snapshot and a defragmentation take longer."""

@@ -28,6 +28,7 @@ from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.maintenance import patroni_keys
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterExamination,
@@ -42,7 +43,6 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers

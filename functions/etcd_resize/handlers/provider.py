@@ -57,7 +57,11 @@ from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
 from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
 from etcd_resize.recovery import prefix_restore, procedure
-from etcd_resize.resources import cluster, member, settings
+from etcd_resize.resources import cluster, member
+from etcd_resize.resources.settings.handler import (
+    build_rollback_response_without_storing,
+    handle_settings_resource,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -119,8 +123,8 @@ def _store_settings_and_initialize_state(services: Services, request: Request, b
     """
     is_update = request.action == "Update" and request.previous_physical_id == request.prefix
     if is_update and not _check_change_allowed_unless_rollback(Stack(services, request.prefix), request):
-        return settings.build_rollback_response_without_storing(services, request)
-    attributes = settings.handle_settings_resource(services, request, budget)
+        return build_rollback_response_without_storing(services, request)
+    attributes = handle_settings_resource(services, request, budget)
     if request.action == "Create" and not services.state_store.read_state(request.prefix)[1]:
         with suppress(Overtaken):  # Another event has already written the state.
             services.state_store.write_state(request.prefix, State(stack_id=request.stack_id), "")

@@ -9,8 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from etcd_resize.model.load import CpuSample
-from etcd_resize.model.specs import (
+from etcd_resize.model.instance_status import (
     FAILED,
     INSTALLING,
     LEGACY_PROTOCOL,
@@ -20,6 +19,7 @@ from etcd_resize.model.specs import (
     InstanceStatus,
     UploadResult,
 )
+from etcd_resize.model.load import CpuSample
 
 MAX_QUOTED_RESPONSE_LENGTH = 200
 """How many characters of a response that is not understood are kept for error messages."""

@@ -15,15 +15,9 @@ from collections.abc import Mapping, Sequence
 
 from etcd_resize.instance import base_user_data
 from etcd_resize.instance.on_instance import list_agent_programs, read_program
+from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
 from etcd_resize.model.log_keys import LOG_FOLDER
-from etcd_resize.model.specs import (
-    CA_FILE,
-    CERTIFICATE_FILE,
-    INSTANCE_CONFIG_DIR,
-    KEY_FILE,
-    STACK_MANAGED_VARIABLES,
-    MemberSpec,
-)
+from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, INSTANCE_CONFIG_DIR, KEY_FILE, MemberSpec
 
 CONFLICTING_VARIABLES = (
     *("ETCD_DISCOVERY", "ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_FALLBACK", "ETCD_DISCOVERY_PROXY"),

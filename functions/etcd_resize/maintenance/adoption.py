@@ -19,11 +19,11 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.renewal import build_member_identity
 from etcd_resize.model.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
+from etcd_resize.model.instance_status import READY
 from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, MoveLeader, Plan, RemoveMember
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.specs import READY
 from etcd_resize.planning import adoption
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.rules import Progress

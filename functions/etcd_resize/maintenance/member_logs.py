@@ -16,8 +16,8 @@ from typing import Any
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.model import log_keys
+from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.membership import ClusterView, Credentials, DesiredMember
-from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize.planning.member_logs import select_members_whose_log_to_save
 
 SAVED_LOG_HOURS = 7 * 24

@@ -1,7 +1,9 @@
 """Define the immutable values that all other modules use. This package does no I/O.
 
 - ``membership``: the members of a cluster, and their health.
-- ``specs``: what an instance reports, and what it needs to become a member.
+- ``specs``: what an instance needs to become a member.
+- ``instance_status``: what the agent of an instance reports.
+- ``etcd_options``: the options of etcd that are properties of the stack.
 - ``plan``: the steps of a plan.
 - ``records``: the stored state.
 - ``client_registry``: the client certificates that a stack has issued.

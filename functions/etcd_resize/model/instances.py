@@ -1,10 +1,45 @@
-"""Model what EC2 reports about the instance of a member."""
+"""Model what EC2 reports about the instance of a member, and about its image."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.specs import TERMINATED
+TERMINATED = "terminated"
+"""The EC2 state of an instance that no longer exists."""
+INSUFFICIENT_CAPACITY_CODE = "InsufficientInstanceCapacity"
+"""EC2's error code if a zone has no room for another instance of a type."""
+FAILED_ZONE_STATES = frozenset({"impaired", "unavailable"})
+"""The states with which EC2 announces that an availability zone has failed."""
+
+
+@dataclass(frozen=True)
+class Ec2Status:
+    """The status that EC2 reports for an instance."""
+
+    state: str
+    """The name of the EC2 instance state, such as ``running``."""
+    scheduled_stop_date: str = ""
+    """The date on which AWS will stop the instance, or empty if no stop is scheduled."""
+    zone: str = ""
+    """The name of the instance's availability zone, or empty if EC2 no longer knows the instance."""
+    is_shutting_down: bool = False
+    """Whether the state ``terminated`` is not reached yet. In a zone that has failed, the instance may still run."""
+
+
+@dataclass(frozen=True)
+class ImageDescription:
+    """EC2's description of a machine image."""
+
+    root_device: str
+    """The name of the root device, such as ``/dev/xvda``."""
+    architecture: str
+    """The CPU architecture."""
+    owner: str = ""
+    """The AWS account that owns the image."""
+    size: int = 0
+    """The minimum size of the root volume in GiB, or 0 if EC2 does not report it."""
+    name: str = ""
+    """The name that its owner has given the image, such as ``debian-13-arm64-20250814-2204``."""
 
 
 @dataclass(frozen=True)

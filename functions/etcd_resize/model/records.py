@@ -12,15 +12,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
 from etcd_resize.model.dns import MemberNames
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.serialization import json_keys
-from etcd_resize.model.specs import (
-    DEFAULT_ROOT_DEVICE,
-    ETCD_DEFAULTS,
-    LAUNCH_SETTING_DEFAULTS,
-    ArchiveChecksums,
-    RestoreSnapshot,
-)
+from etcd_resize.model.specs import DEFAULT_ROOT_DEVICE, ArchiveChecksums, RestoreSnapshot
 
 MEMBER_NUMBERS = range(1, 8)
 """The numbers that the members of a stack can have."""

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Problem
 from etcd_resize.etcd.options import format_etcd_options
+from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.membership import Member, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
-from etcd_resize.model.specs import MAX_QUOTA_BYTES
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import compute_min_volume_gib

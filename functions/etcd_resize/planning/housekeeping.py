@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.etcd import releases
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
     Defragment,
@@ -21,7 +22,6 @@ from etcd_resize.model.plan import (
     WaitUntilStable,
 )
 from etcd_resize.model.records import KeyspaceSummary
-from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPLACE_ALL_COMMAND, Problem
 from etcd_resize.etcd import releases
+from etcd_resize.model.instances import TERMINATED, Ec2Status
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import (
     Plan,
@@ -47,7 +48,6 @@ from etcd_resize.model.records import (
     ReplacementMarkers,
     StackDescription,
 )
-from etcd_resize.model.specs import TERMINATED, Ec2Status
 from etcd_resize.planning.rules import (
     format_member_labels,
     judge_restart,

@@ -8,6 +8,14 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.instance_status import (
+    FAILED,
+    READY,
+    RESTORE_FAILED_PREFIX,
+    UNFIT_MESSAGE_PREFIX,
+    UNREACHABLE,
+    InstanceStatus,
+)
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     ClusterView,
@@ -32,14 +40,6 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
     WithdrawAddresses,
-)
-from etcd_resize.model.specs import (
-    FAILED,
-    READY,
-    RESTORE_FAILED_PREFIX,
-    UNFIT_MESSAGE_PREFIX,
-    UNREACHABLE,
-    InstanceStatus,
 )
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import (

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
+from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     NOSPACE_ALARM,
@@ -24,7 +25,6 @@ from etcd_resize.model.membership import (
     is_tls,
 )
 from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
-from etcd_resize.model.specs import ImageDescription
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.links import NETWORK_REMEDY

@@ -16,11 +16,11 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
 from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
+from etcd_resize.model.instance_status import InstanceStatus, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.records import State
-from etcd_resize.model.specs import InstanceStatus, UploadResult
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.sources import (
     find_current_members,

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
+from etcd_resize.model.instance_status import READY
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
-from etcd_resize.model.specs import READY
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,

@@ -30,6 +30,7 @@ from etcd_resize.engine import snapshots
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
+from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.key_values import (
     GuardedWrite,
     KeyPage,
@@ -53,7 +54,6 @@ from etcd_resize.model.prefix_restore import (
 )
 from etcd_resize.model.records import State
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import ETCD_OPTIONS
 from etcd_resize.planning.recovery import prefix_restore as decisions
 from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source

@@ -11,11 +11,12 @@ from dataclasses import dataclass, replace
 from etcd_resize.compatibility.recovery_record import backfill_recovery_record
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.specs import InstanceStatus, RestoreSnapshot
+from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.phases import PreparedData
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import (

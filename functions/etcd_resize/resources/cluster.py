@@ -32,10 +32,11 @@ from etcd_resize.maintenance.renewal import (
     rotate_certificate_authority,
 )
 from etcd_resize.model.adoption import PEER_NAME_CHECK
+from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
 from etcd_resize.model.plan import Plan, ProtectInstance, PublishAddresses, WithdrawAddresses
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning import resize
 from etcd_resize.planning.recovery.fencing import prune_unstopped_instances
 from etcd_resize.planning.recovery.sources import check_is_current_cluster

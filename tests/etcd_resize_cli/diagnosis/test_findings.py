@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Missing, Problem, ProblemKind
+from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import StackDescription
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.specs import MAX_QUOTA_BYTES
 from etcd_resize.planning.replacement import find_self_update_problem
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances

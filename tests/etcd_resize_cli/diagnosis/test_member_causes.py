@@ -10,10 +10,10 @@ import pytest
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.instance_status import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
-from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import choose_next_command

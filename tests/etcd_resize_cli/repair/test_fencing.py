@@ -11,9 +11,8 @@ from botocore.exceptions import WaiterError
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instances import TERMINATED, Ec2Status, MemberInstance
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
-from etcd_resize.model.specs import TERMINATED, Ec2Status
 from etcd_resize.planning.recovery.fencing import (
     check_recovery_can_leave_running,
     list_instances_to_fence,

@@ -12,11 +12,11 @@ import pytest
 from rich.console import Console
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.report_parser import parse_report

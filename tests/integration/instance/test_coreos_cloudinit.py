@@ -23,7 +23,7 @@ import pytest
 
 from etcd_resize.instance import userdata
 from etcd_resize.instance.coreos_cloudinit import FETCHED_SCRIPT_PATH, RESTORE_DROP_IN_PATH, render_fetcher
-from etcd_resize.model.specs import FAILED
+from etcd_resize.model.instance_status import FAILED
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, network, rootfs
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 
 from etcd_resize.aws import Forbidden
 from etcd_resize.errors import NoCapacity, Refused
+from etcd_resize.model.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import StackDescription
-from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
 from tests.support.fakes import events
 
 

@@ -19,10 +19,10 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
+from etcd_resize.model.instance_status import SIGNED_PROTOCOL, InstanceStatus
 from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
-from etcd_resize.model.specs import SIGNED_PROTOCOL, InstanceStatus
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.speedups import speed_up_fake_stacks
 from tests.support.fakes.stack import FakeStack

@@ -22,12 +22,12 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instance_status import UNKNOWN, InstanceStatus
+from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
 from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import TERMINATED, UNKNOWN, InstanceStatus
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account

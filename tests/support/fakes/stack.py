@@ -22,18 +22,11 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, InstanceStatus, UploadResult
 from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import DesiredMember, Identity, build_client_url
 from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.model.specs import (
-    FAILED,
-    INSTALLING,
-    READY,
-    ArchiveChecksums,
-    InstanceStatus,
-    RestoreSnapshot,
-    UploadResult,
-)
+from etcd_resize.model.specs import ArchiveChecksums, RestoreSnapshot
 from tests.support.fakes.bucket import FakeCopyBucket
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance

@@ -26,6 +26,7 @@ from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
 from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import (
     LockRecord,
@@ -39,7 +40,6 @@ from etcd_resize.model.records import (
     State,
 )
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
 from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")

@@ -21,8 +21,8 @@ from etcd_resize.cloudformation.request import (
 )
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import ETCD_OPTIONS
 from scripts.interface import files
 from tests.support.fakes import events
 from tests.support.fakes.events import build_cluster_properties, build_event, build_member_properties

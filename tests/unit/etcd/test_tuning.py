@@ -13,7 +13,7 @@ from etcd_resize.etcd.tuning import (
     is_quota_larger_than_memory,
 )
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.specs import ETCD_DEFAULTS
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems
 from tests.support.fakes.stack import FakeStack

@@ -10,9 +10,9 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import InstanceStatus
 from tests.support.fakes.failure_scenarios import MonitoredStack
 
 GIB = 1024**3

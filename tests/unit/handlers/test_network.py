@@ -12,7 +12,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
-from etcd_resize.resources.settings import find_internet_dependency
+from etcd_resize.resources.settings.user_data import find_internet_dependency
 from tests.support.fakes.network_defaults import FakeEc2, send_defaults_event
 from tests.support.fakes.stack import FakeStack
 

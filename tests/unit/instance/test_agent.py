@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent_status import parse_status
-from etcd_resize.model.specs import FAILED, INSTALLING, READY, UNREACHABLE
+from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNREACHABLE
 from playground.host.waiting import wait_until
 from tests.support.fakes.instance import IDENTITY, JOIN_COMMAND, FakeInstance, fetch_status
 from tests.support.fakes.snapshots import build_snapshot

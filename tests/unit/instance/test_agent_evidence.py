@@ -11,7 +11,7 @@ import shutil
 import pytest
 
 from etcd_resize.errors import Retryable
-from etcd_resize.model.specs import UNKNOWN
+from etcd_resize.model.instance_status import UNKNOWN
 from tests.support.fakes.in_process_proxy import create_proxy_client
 from tests.support.fakes.instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
 

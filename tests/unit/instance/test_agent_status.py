@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.instance.agent_status import parse_status
-from etcd_resize.model.specs import READY, UNKNOWN, UNREACHABLE
+from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE
 
 CURRENT_RESPONSE = "ready 3.6.17\nprotocol 2\njoined 0\netcd: \ndisk-free-bytes 0\nfatal-error \nend\n"
 

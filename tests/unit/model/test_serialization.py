@@ -19,10 +19,10 @@ from etcd_resize.errors import MalformedRecord, Problem
 from etcd_resize.maintenance.client_certificates import ClientCertRequest
 from etcd_resize.model import membership, records
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, json_keys, to_dict
-from etcd_resize.model.specs import InstanceStatus
 from playground.host.tools import ROOT
 from scripts.interface.files import read_archive_files
 

@@ -24,7 +24,7 @@ from etcd_resize.planning.replacement import (
     format_replace_all_output,
     format_replace_one_output,
 )
-from etcd_resize.resources import settings
+from etcd_resize.resources.settings import handler
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
 
@@ -40,7 +40,7 @@ def format_replacements(members: list[str], single: list[str]) -> str:
 @pytest.fixture(autouse=True)
 def _skip_validation(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the validation of the settings, on which the markers do not depend."""
-    monkeypatch.setattr(settings, "_validate_and_prepare_settings", lambda _, __, record, *___: record)
+    monkeypatch.setattr(handler, "validate_and_prepare_settings", lambda _, __, record, *___: record)
 
 
 def deploy_and_read_markers(world: FakeStack) -> list[str]:

@@ -8,6 +8,7 @@ from unittest.mock import ANY
 import pytest
 
 from etcd_resize.errors import MAX_REASON_LENGTH
+from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import (
     UNKNOWN_MEMBER_LABEL,
     ClusterView,
@@ -20,7 +21,6 @@ from etcd_resize.model.membership import (
     compute_quorum_size,
 )
 from etcd_resize.model.plan import AddLearner, JoinCommand, ProtectInstance, Refuse, StartEtcd, Wait
-from etcd_resize.model.specs import FAILED, INSTALLING, READY, UNKNOWN, InstanceStatus
 from etcd_resize.planning.resize import (
     DEAD_MEMBER_SECONDS,
     LEARNER_START_TIMEOUT_SECONDS,

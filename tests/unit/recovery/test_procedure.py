@@ -12,9 +12,9 @@ import pytest
 from etcd_resize.errors import Refused, Retryable, Unfinished
 from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
+from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
-from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.recovery import procedure
 from etcd_resize.recovery.member_data import MemberDataClient
 from tests.support.fakes import events

@@ -9,8 +9,8 @@ import pytest
 
 from etcd_resize.cloudformation.request import SETTINGS_RESOURCE_TYPE
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Overtaken, Refused
+from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import ImageDescription
 from tests.support.fakes import events
 from tests.support.fakes.aws import FakeInstances
 from tests.support.fakes.cloudformation import get_entry_identity

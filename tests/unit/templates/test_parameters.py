@@ -29,9 +29,9 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS
 from etcd_resize.instance.instance_files import UNSET_VARIABLES
 from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.serialization import to_json
-from etcd_resize.model.specs import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
 from scripts.interface.files import get_archive_version, list_release_archives

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from etcd_resize.errors import Problem
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.load import LiveData
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
@@ -21,7 +22,6 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
 from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.evidence import MemberEvidence
 

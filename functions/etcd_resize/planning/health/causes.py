@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from etcd_resize.errors import Problem, shorten_message
+from etcd_resize.model.instance_status import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
 from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.specs import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
 from etcd_resize.planning.health.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,

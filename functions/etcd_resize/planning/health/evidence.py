@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.report import MemberFigures
-from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.health.load import RESERVED_FILES, is_running_out_of_files, is_starved
 from etcd_resize.planning.health.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 

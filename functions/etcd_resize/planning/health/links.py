@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import permutations
 
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     PEER_PORT,
@@ -22,7 +23,6 @@ from etcd_resize.model.membership import (
     format_hex_id,
 )
 from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.specs import InstanceStatus
 
 SILENCE_SECONDS = 2.5
 """A working link is never silent for this long, because etcd sends a keep-alive message every 1.7 seconds."""

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import Refuse, Step
 from etcd_resize.model.records import (
@@ -32,7 +33,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
+from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.fencing import find_unstopped_instances
 from etcd_resize.planning.recovery.plans import SurvivingMembers, sort_stopped_members_by_revision
 from etcd_resize.planning.recovery.sources import (

@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, UNKNOWN, InstanceStatus
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     judge_restart,

@@ -11,10 +11,10 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
+from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.planning.health.evidence import is_disk_full
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery.plans import SurvivingMembers

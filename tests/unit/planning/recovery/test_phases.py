@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
+from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
@@ -25,7 +26,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import READY, InstanceStatus, RestoreSnapshot, UploadResult
+from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import phases
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers

@@ -1,0 +1,96 @@
+"""Declare the options of etcd that are properties of the stack, with their limits and defaults."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_resize.model.parsers import (
+    Parser,
+    make_choice_parser,
+    make_integer_parser,
+    make_regex_parser,
+    make_whitespace_stripping_parser,
+)
+
+MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 100 * 10**6, 8 * 1024**3
+"""The limits of the database quota. etcd warns at startup about more than 8 GiB
+(https://etcd.io/docs/v3.5/dev-guide/limit/)."""
+DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES = 3 * 1024**2 // 2, 10 * 1024**2
+"""The default and the highest limit for the size of a request. etcd warns at startup about a limit of more than 10
+MiB."""
+MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS = 5, 50_000
+"""The limits of the election timeout: its minimum in heartbeat intervals, and its maximum in milliseconds. etcd
+does not start with a value outside these limits (https://etcd.io/docs/v3.5/tuning/)."""
+
+
+@dataclass(frozen=True)
+class EtcdOption:
+    """An etcd option that is exposed as a property of ``Custom::EtcdSettings``."""
+
+    parser: Parser
+    variable: str
+    """The environment variable that sets the option."""
+    default: str
+    """The value that members had before the property existed: the one in ``etcd/tuning.py``, or else etcd's own."""
+    required: bool = False
+    """Whether every template has the property, and only the stack may set the variable.
+
+    A new option must not be required, because older templates do not have the property, and because users may
+    already set the variable in ``BaseUserData``. An option that is not required is written to the UserData only if
+    it differs from ``default``, and a value in ``BaseUserData`` takes precedence.
+    """
+
+
+ETCD_OPTIONS = {
+    "AutoCompactionMode": EtcdOption(
+        make_choice_parser("periodic", "revision"),
+        "ETCD_AUTO_COMPACTION_MODE",
+        default="periodic",
+        required=True,
+    ),
+    "AutoCompactionRetention": EtcdOption(
+        make_whitespace_stripping_parser(
+            make_regex_parser(
+                r"0|[1-9][0-9]{0,3}[hm]|[1-9][0-9]{0,8}", "a time like 1h or 30m, a number of revisions, or 0"
+            )
+        ),
+        "ETCD_AUTO_COMPACTION_RETENTION",
+        default="0",
+        required=True,
+    ),
+    "QuotaBackendBytes": EtcdOption(
+        make_integer_parser(MIN_QUOTA_BYTES, MAX_QUOTA_BYTES),
+        "ETCD_QUOTA_BACKEND_BYTES",
+        default=str(2 * 1024**3),
+        required=True,
+    ),
+    "HeartbeatMilliseconds": EtcdOption(
+        make_integer_parser(10, MAX_ELECTION_TIMEOUT_MS // MIN_HEARTBEATS_PER_ELECTION),
+        "ETCD_HEARTBEAT_INTERVAL",
+        default="100",
+        required=True,
+    ),
+    "ElectionMilliseconds": EtcdOption(
+        make_integer_parser(10 * MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS),
+        "ETCD_ELECTION_TIMEOUT",
+        default="1000",
+        required=True,
+    ),
+    "MaxRequestBytes": EtcdOption(
+        make_integer_parser(DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES),
+        "ETCD_MAX_REQUEST_BYTES",
+        default=str(DEFAULT_REQUEST_LIMIT_BYTES),
+    ),
+}
+"""The options whose values are passed unchanged to etcd as environment variables
+(https://etcd.io/docs/v3.5/op-guide/configuration/). To add one, see "Add a parameter" in CONTRIBUTING.md."""
+STACK_MANAGED_VARIABLES = {name: option.variable for name, option in ETCD_OPTIONS.items() if option.required}
+"""The environment variables that only the stack may set, by property name."""
+OPTIONAL_OPTION_DEFAULTS = {
+    name: option.default for name, option in ETCD_OPTIONS.items() if not option.required
+}
+"""The defaults of the options that a template may omit, by property name."""
+LAUNCH_SETTING_DEFAULTS = {**OPTIONAL_OPTION_DEFAULTS, "ClientCertAuth": "on", "EtcdOptions": ""}
+"""The defaults of all settings of new members that older templates and older records of members do not have."""
+ETCD_DEFAULTS = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
+"""etcd's default values by property name. They apply to members that were created before these properties existed."""

@@ -1,0 +1,152 @@
+"""Model what the agent of an instance reports."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_resize.model.load import CpuSample
+from etcd_resize.model.serialization import json_keys
+
+UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
+UNKNOWN = "unknown"
+"""The state of an instance that responds, but whose response is incomplete or not understood."""
+LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
+"""The versions of the agent's protocol. Agents up to release 0.6 speak the first."""
+_OPTION_ERROR_PREFIXES = (
+    "flag ",
+    "bad flag syntax",
+    "invalid value ",
+    "invalid boolean value ",
+    "failed to verify flags",
+)
+"""The beginnings of the messages with which etcd rejects its command line."""
+RUNNING_SCRIPTS_MESSAGE = "running scripts"
+"""The message of an instance that has installed etcd, but is still running the user's scripts."""
+
+UNFIT_MESSAGE_PREFIX = "cannot become a member: "
+"""The start of the message of an instance that has installed etcd, but cannot become a member for another reason."""
+
+
+RESTORE_FAILED_PREFIX = "cannot restore"
+"""The start of the message of an instance that could not restore a snapshot or its own data. Its etcd stays
+stopped, and its old data is unchanged."""
+
+
+@dataclass(frozen=True)
+class UploadResult:
+    """The result of the last command to upload the member's data. It is empty before the first command."""
+
+    name: str = ""
+    revision: int = 0
+    parts: int = 0
+    """The number of uploaded parts, or 0 after a failure."""
+    problem: str = ""
+
+
+@json_keys(
+    last_message="words",
+    public_key="key",
+    exit_count="ends",
+    data_lost="gone",
+    stopped="resting",
+    supports_drain="drains",
+)
+@dataclass(frozen=True)
+class InstanceStatus:
+    """The status that an instance's agent reports, both before and after its etcd has become a member.
+
+    The fields say nothing about the instance unless ``is_known`` is true. A field that is None is unknown, for
+    example because the agent is too old to report it.
+    """
+
+    state: str = UNREACHABLE
+    """UNREACHABLE if the instance does not respond. Otherwise INSTALLING, READY to join, FAILED or UNKNOWN."""
+    version: str = ""
+    """The version of the instance's etcd."""
+    last_message: str = ""
+    """The reason why the instance failed, the last log message of its etcd, or ``RUNNING_SCRIPTS_MESSAGE``."""
+    public_key: str = ""
+    """The member's public key, in PEM. The private key never leaves the instance."""
+    certificate: str = ""
+    """The member's certificate in PEM, or empty if the member does not have one yet."""
+    authorities: str = ""
+    """The certificates of the CAs that the member trusts, in PEM."""
+    joined: bool = False
+    """Whether etcd has joined the cluster. It may still be receiving the data."""
+    exit_count: int = 0
+    """The number of times that etcd has exited since it joined."""
+    data_lost: bool = False
+    """Whether the member has joined, but its data is now missing from the instance."""
+    stopped: bool = False
+    """Whether a command has stopped etcd. It stays stopped until another command starts it."""
+    revision: int = 0
+    """The revision of the data while etcd is stopped, or 0 if there is no readable data."""
+    upload: UploadResult | None = None
+    """The result of the last upload, or None for an instance of release 0.5 or older. Such an instance can neither
+    upload its data nor resume after its etcd was stopped."""
+    supports_drain: bool = False
+    """Whether the agent supports the command to drain the member's clients. Older agents do not."""
+    protocol: int = LEGACY_PROTOCOL
+    """The version of the protocol that the agent speaks."""
+    fatal_error: str | None = None
+    """The error with which etcd last exited. It is empty if the log has none, or if etcd has recovered since."""
+    disk_free_bytes: int | None = None
+    """The space that etcd can still use on the file system of its data."""
+    disk_total_bytes: int | None = None
+    disk_free_inodes: int | None = None
+    disk_read_only: bool | None = None
+    root_disk_free_bytes: int | None = None
+    """The free space on the system's file system, which also holds the data unless that has its own volume."""
+    root_disk_total_bytes: int | None = None
+    root_disk_free_inodes: int | None = None
+    memory_kills: int | None = None
+    """How often the kernel has killed etcd for lack of memory in the last hour."""
+    restarts: int | None = None
+    """How often systemd has restarted etcd since the boot, or since the last explicit start."""
+    unit_state: str | None = None
+    """systemd's ``ActiveState`` of etcd's unit, such as ``active``, ``activating`` or ``inactive``."""
+    etcd_uptime_seconds: int | None = None
+    """How long the unit's main process has been running, or None if there is none."""
+    open_files: int | None = None
+    """How many file descriptors etcd uses. It is unknown if etcd runs in a container."""
+    max_open_files: int | None = None
+    cpu: CpuSample | None = None
+    """How scarce the CPU is. The health check asks for this separately, and only after a slow response."""
+    stalled_peers: tuple[str, ...] | None = None
+    """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
+    port_conflict: str | None = None
+    """Which other program listens on a port that etcd needs. It is empty if none does."""
+    has_wrong_permissions: bool | None = None
+    """Whether etcd was denied access to files whose owner or mode the instance corrects at its next boot."""
+
+    @property
+    def is_known(self) -> bool:
+        """Return whether the agent has sent a complete response that was understood."""
+        return self.state in {INSTALLING, READY, FAILED}
+
+    @property
+    def supports_log_upload(self) -> bool:
+        """Return whether the agent can upload etcd's log."""
+        return self.protocol >= SIGNED_PROTOCOL
+
+    @property
+    def not_ready_reason(self) -> str:
+        """Return the reason why the instance is not ready, for use in an error message."""
+        if self.last_message == RUNNING_SCRIPTS_MESSAGE:
+            return "is still running the scripts of BaseUserData"
+        if self.state == UNKNOWN:
+            return "gives an answer that is not understood"
+        return "is still installing etcd" if self.state == INSTALLING else "does not answer yet"
+
+    @property
+    def is_waiting_to_be_added(self) -> bool:
+        """Return whether the instance's etcd has reached the other members, and only needs to be added.
+
+        In that situation, etcd logs that the cluster has fewer members than it expects.
+        """
+        return "member count is unequal" in self.last_message and not self.joined
+
+    @property
+    def rejects_its_options(self) -> bool:
+        """Return whether the instance's etcd has exited because of its flags, before it contacted any member."""
+        return (self.fatal_error or "").startswith(_OPTION_ERROR_PREFIXES)

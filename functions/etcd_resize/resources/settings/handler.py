@@ -1,0 +1,138 @@
+"""Handle the events of ``Custom::EtcdSettings``, and build the attributes of the responses."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
+from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
+from etcd_resize.engine import new_members
+from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.engine.stack import (
+    Stack,
+    is_rollback_request,
+)
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.records import (
+    ReplacementMarkers,
+    StoredSettings,
+)
+from etcd_resize.resources.settings.authorities import ensure_certificate_authorities
+from etcd_resize.resources.settings.markers import (
+    build_replacement_marker_attributes,
+    compute_replacement_markers_after_rollback,
+    compute_replacement_markers_after_update,
+    get_current_replacement_markers,
+)
+from etcd_resize.resources.settings.storage import lock_and_read_stored_settings, write_settings_if_lock_held
+from etcd_resize.resources.settings.user_data import (
+    find_internet_dependency,
+    load_current_and_previous_user_data,
+)
+from etcd_resize.resources.settings.validation import (
+    check_no_etcd_resize_downgrade,
+    validate_and_prepare_settings,
+    with_image,
+)
+
+
+def handle_settings_resource(services: Services, request: Request, budget: float) -> Attributes:
+    """Handle an event of ``Custom::EtcdSettings``, and return the attributes for the response.
+
+    Create and Update validate and store the settings, and Delete does nothing. ``budget`` is the number of seconds
+    that are left for this event.
+
+    The members' stacks get the domain from this response, so no DNS record is created before all checks have
+    passed.
+    """
+    if not isinstance(request.properties, Settings):
+        return {}
+    settings, prefix = request.properties, request.prefix
+    if request.action == "Update" and request.previous_physical_id != prefix:
+        previous_name = request.previous_physical_id.partition("/")[0]
+        raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
+    previous, lock = lock_and_read_stored_settings(services, request)
+    current_markers = get_current_replacement_markers(services, request, settings, previous)
+    if previous and previous.properties == request.raw_properties:
+        # This is a repeated event, or the rollback of an update that was refused here.
+        record = replace(previous, markers=current_markers)
+        ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
+    elif previous and is_rollback_request(services, request, previous):
+        record = replace(previous, properties=request.raw_properties, previous_properties=previous.properties)
+        running_release = {
+            name: checksums
+            for name, checksums in previous.published_releases.items()
+            if name == previous.version
+        }
+        record = replace(record, published_releases=running_release)
+        if settings.image_id != dict(previous.properties).get("ImageId"):
+            with suppress(Refused, Retryable):  # The earlier image may have been deregistered.
+                record = with_image(record, services.instances.describe_image(settings.image_id))
+        cluster = new_members.describe_running_cluster(services.state_store.read_state(prefix)[0], None)
+        record = replace(record, warnings=tuple(new_members.format_join_warnings(record, cluster)))
+        record = replace(
+            record,
+            markers=compute_replacement_markers_after_rollback(
+                previous.previous_markers, current_markers, settings
+            ),
+            previous_markers=current_markers,
+        )
+        ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
+    else:
+        check_no_etcd_resize_downgrade(settings, previous)
+        record = StoredSettings(
+            request.stack_id, request.raw_properties, previous.properties if previous else ()
+        )
+        record = replace(
+            record,
+            documents=load_current_and_previous_user_data(services, settings.base_user_data_uri, previous),
+        )
+        record = replace(
+            record,
+            markers=compute_replacement_markers_after_update(current_markers, settings),
+            previous_markers=current_markers,
+        )
+        record = replace(record, legacy_user_data=get_legacy_base_user_data(previous))
+        record = replace(record, published_releases=previous.published_releases if previous else {})
+        settings = parse_stored_settings(dict(request.raw_properties), record.documents)
+        record = validate_and_prepare_settings(
+            Stack(services, prefix, settings), request, record, previous, budget
+        )
+    write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
+    return _build_response_attributes(request, settings, record.markers, record.warnings)
+
+
+def build_rollback_response_without_storing(services: Services, request: Request) -> Attributes:
+    """Return the response attributes for a rollback, without validating or storing the settings.
+
+    Use this when objects are missing from the stack's bucket. The attributes cause no member to be replaced.
+    """
+    settings, stored = request.properties, services.state_store.read_settings(request.prefix)
+    assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
+    markers = get_current_replacement_markers(services, request, settings, stored)
+    if stored and stored.properties != request.raw_properties:
+        markers = compute_replacement_markers_after_rollback(stored.previous_markers, markers, settings)
+    return _build_response_attributes(request, settings, markers)
+
+
+def _build_response_attributes(
+    request: Request, settings: Settings, markers: ReplacementMarkers, warnings: Sequence[str] = ()
+) -> Attributes:
+    template_attributes = {
+        "Internet": find_internet_dependency(settings.base_user_data),
+        "Warnings": "; ".join(warnings) or "none",
+    }
+    return {
+        "Digest": _hash_properties(request.raw_properties),
+        "Domain": settings.domain,
+        **build_replacement_marker_attributes(markers, settings),
+        **(template_attributes if settings.replacement_parameters else {}),
+    }
+
+
+def _hash_properties(properties: tuple[tuple[str, object], ...]) -> str:
+    return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]

@@ -1,0 +1,46 @@
+"""Read and write the stored settings under the lock that orders CloudFormation's events."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import (
+    build_next_lock_record,
+)
+from etcd_resize.errors import Overtaken
+from etcd_resize.model.records import (
+    LockRecord,
+    StoredSettings,
+)
+
+
+def lock_and_read_stored_settings(
+    services: Services, request: Request
+) -> tuple[StoredSettings | None, LockRecord]:
+    """Acquire the lock on the stack's settings in S3, and return the previous settings and the new lock.
+
+    The previous settings are None unless the event is an Update of a stack that has stored settings.
+
+    CloudFormation sends the event of a rollback while the function of the cancelled update may still be running.
+    The lock is therefore written first, so that the older event can no longer write. Raises Overtaken if this event
+    has already lost the lock to a later one.
+    """
+    while True:
+        stored = services.state_store.read_settings(request.prefix)
+        # Ignore settings that an earlier stack with this name has left behind.
+        if stored is None or stored.stack_id != request.stack_id:
+            return None, build_next_lock_record(LockRecord(), request.event_id, services.clock.time())
+        lock = build_next_lock_record(stored.lock, request.event_id, services.clock.time())
+        stored = replace(stored, lock=lock)
+        if services.state_store.write_settings(request.prefix, stored):
+            return stored if request.action == "Update" else None, lock
+
+
+def write_settings_if_lock_held(services: Services, prefix: str, record: StoredSettings) -> None:
+    """Store the settings. Raises Overtaken, and writes nothing, if a later event holds the lock."""
+    stored = services.state_store.read_settings(prefix)
+    is_overtaken = stored and stored.stack_id == record.stack_id and stored.lock != record.lock
+    if is_overtaken or not services.state_store.write_settings(prefix, record):
+        raise Overtaken(f"a later event has changed the settings of {prefix}")

@@ -1,0 +1,123 @@
+"""Load ``BaseUserData``, check it for mistakes, and find out what it needs from the internet."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import re
+from dataclasses import replace
+
+from etcd_resize.cloudformation.member_spec import (
+    build_member_spec,
+)
+from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import (
+    Stack,
+)
+from etcd_resize.errors import InvalidRequest
+from etcd_resize.instance import base_user_data, userdata
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.records import (
+    StoredSettings,
+)
+from etcd_resize.model.specs import MemberSpec
+from etcd_resize.resources.settings.permissions import retry_until_permitted
+
+logger = logging.getLogger(__name__)
+
+
+def load_current_and_previous_user_data(
+    services: Services, uri: str, previous: StoredSettings | None
+) -> tuple[tuple[str, str], ...]:
+    """Return the user's current and previous UserData documents, as pairs of S3 URI and base64 text.
+
+    The documents are stored with the settings, because a rollback needs the previous one. ``uri`` is
+    ``s3://bucket/key``, or empty if the parameter ``BaseUserData`` contains the document itself. A document that is
+    already stored is not downloaded again. Raises Refused or InvalidRequest.
+    """
+    previous_uri = dict(previous.properties).get("BaseUserData", "") if previous else ""
+    stored = (
+        {stored_uri: text for stored_uri, text in previous.documents if stored_uri == previous_uri}
+        if previous
+        else {}
+    )
+    if uri and uri not in stored:
+        try:
+            document = base_user_data.decode_document(_read_base_user_data(services, uri))
+        except ValueError as error:
+            raise InvalidRequest(f"BaseUserData {error}") from error
+        stored[uri] = base64.b64encode(document).decode()
+    return tuple(stored.items())
+
+
+def _read_base_user_data(services: Services, uri: str) -> bytes:
+    """Download the user's UserData document from S3.
+
+    At most one byte more than the size limit is read, so that the caller can detect an oversized document.
+    """
+    return retry_until_permitted(
+        services,
+        lambda: services.snapshots.read_base_user_data_from_s3(uri, base_user_data.MAX_DOCUMENT_BYTES + 1),
+    )
+
+
+_PACKAGE_INSTALL_PATTERN = (
+    rb"packages:|package_(?:update|upgrade):\s*true"
+    rb"|(?:apt|apt-get|dnf|yum)\s+(?:-\S+\s+)*(?:install|update)\b"
+)
+_URL_HOST_PATTERN = rb"https?://(?:[A-Za-z0-9-]+\.)+[A-Za-z][A-Za-z0-9-]*"
+_INTERNET_ACCESS_PATTERN = re.compile(
+    rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_PACKAGE_INSTALL_PATTERN, _URL_HOST_PATTERN), re.MULTILINE
+)
+"""Matches a line that is not a comment, and that installs packages or contains the URL of a host."""
+_DESCRIPTION_PATTERN = re.compile(rb"(?:\b|(?<=\\n))(?:Documentation=|Description=|final_message:)[^\n\\\"]*")
+"""Matches descriptive text, whose URLs are never fetched. In JSON, the line ends at a backslash."""
+_VPC_HOST_PATTERN = re.compile(r"\.(?:internal|local)$|//(?:[\w-]+\.)*s3[.-][\w.-]*amazonaws\.com")
+"""Matches hosts in the VPC, and S3, which has an endpoint in the VPC."""
+
+
+def find_internet_dependency(document: bytes) -> str:
+    """Return the first thing in the user's UserData that needs internet access, or an empty string.
+
+    That is either the URL of a host outside the VPC, or an instruction that installs packages.
+    """
+    matches = (
+        match[1].decode()
+        for match in _INTERNET_ACCESS_PATTERN.finditer(_DESCRIPTION_PATTERN.sub(b"", document))
+    )
+    return next((text for text in matches if not _VPC_HOST_PATTERN.search(text)), "")
+
+
+def check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version: str) -> None:
+    """Raise InvalidRequest if the user's UserData has mistakes that it did not have before this update.
+
+    Mistakes that were already there are logged and are not raised.
+    """
+    settings = stack.settings
+    try:
+        userdata.render(settings.dialect, spec, settings.base_user_data)
+    except InvalidRequest as error:
+        earlier_problems = (
+            _find_previous_user_data_problems(stack, spec.identity, version)
+            if stack.stored_settings.previous_properties
+            else ()
+        )
+        if new_problems := [text for text in error.problems if text not in earlier_problems]:
+            raise InvalidRequest(*new_problems) from error
+        logger.warning("%s", error.full_message)
+        userdata.render(settings.dialect, replace(spec, already_validated=True), settings.base_user_data)
+
+
+def _find_previous_user_data_problems(stack: Stack, member: Identity, version: str) -> tuple[str, ...]:
+    """Return the mistakes in the ``BaseUserData`` that the stack had before this update."""
+    try:
+        previous_settings = parse_stored_settings(
+            dict(stack.stored_settings.previous_properties), stack.stored_settings.documents
+        )
+        previous_stack = Stack(stack.services, stack.prefix, previous_settings)
+        spec = build_member_spec(previous_stack.settings, previous_stack.authority, member, "", version)
+        userdata.render(previous_settings.dialect, spec, previous_settings.base_user_data)
+    except InvalidRequest as error:
+        return error.problems
+    return ()

@@ -1,0 +1,228 @@
+"""Validate new settings, and prepare what they need."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from etcd_resize.cloudformation.member_spec import (
+    build_member_spec,
+)
+from etcd_resize.cloudformation.request import Request, Settings
+from etcd_resize.compatibility import takeover
+from etcd_resize.engine import ca_import, existing_cluster, new_members, ownership
+from etcd_resize.engine.restore_sources import RestoreSources
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import (
+    Stack,
+    with_published_etcd_releases,
+)
+from etcd_resize.errors import Refused
+from etcd_resize.etcd import releases
+from etcd_resize.etcd.options import check_version_has_options
+from etcd_resize.maintenance import offsite_copies
+from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.records import (
+    State,
+    StoredSettings,
+    parse_stack_name,
+)
+from etcd_resize.planning.rules import (
+    RESTORE_FROM_OFF,
+    find_restore_uri_of_failed_stack,
+    find_volume_size_error,
+    find_volume_size_warning,
+)
+from etcd_resize.resources.settings.authorities import ensure_ca_and_check_credentials_readable
+from etcd_resize.resources.settings.etcd_source import (
+    add_published_etcd_releases,
+    mirror_etcd_and_iter_download_urls,
+)
+from etcd_resize.resources.settings.permissions import retry_until_permitted
+from etcd_resize.resources.settings.preflight import check_running_cluster
+from etcd_resize.resources.settings.user_data import check_user_data_has_no_new_problems
+
+logger = logging.getLogger(__name__)
+
+
+def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
+    """Raise Refused if a newer release of etcd-resize has deployed the stack.
+
+    This release may not understand the state that the newer one has stored.
+    """
+    deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
+    if tuple(map(int, deployed_release.split("."))) > settings.template_release:
+        this_release = ".".join(map(str, settings.template_release))
+        raise Refused(
+            f"this stack was deployed with release {deployed_release}, and this is release {this_release}",
+            "update your checkout",
+        )
+
+
+def validate_and_prepare_settings(
+    stack: Stack, request: Request, record: StoredSettings, previous: StoredSettings | None, budget: float
+) -> StoredSettings:
+    """Validate new stack settings, prepare what they need, and return the settings record to store.
+
+    The result is ``record`` with the values that the checks have looked up, such as the image's root device. The
+    preparation creates missing certificate authorities, copies etcd's archive into the bucket, prepares the
+    snapshot to restore, and takes over a cluster of release 0.2. Raises Refused or InvalidRequest for settings that
+    cannot work.
+    """
+    services, settings = stack.services, stack.settings
+    state, state_version = services.state_store.read_state(request.prefix)
+    legacy_records = takeover.find_legacy_records(services, request, settings, state)
+    if legacy_records:
+        state = replace(
+            takeover.build_state_from_legacy_records(settings.cluster, request.stack_id, legacy_records),
+            lock=state.lock,
+        )
+    previous_properties = dict(record.previous_properties)
+    _check_tls_unchanged(settings, state)
+    _check_volume_fits_database_quota(settings, state, record)
+    image = services.instances.describe_image(settings.image_id)
+    record = with_image(record, image)
+    _check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
+        _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
+    stack.stored_settings = record
+    ownership.check_existing_endpoints_are_other_voters(stack, state, previous)
+    ca_import.select_and_verify_authority(stack, state)
+    ensure_ca_and_check_credentials_readable(stack)
+    if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
+        _check_offsite_bucket_by_writing_copies(stack, state)
+    version, view, warnings = (
+        "",
+        None,
+        [stack.authority.build_strict_tls_verification_warning() if stack.authority else ""],
+    )
+    warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
+    if state.restarts_on_new_instances:
+        version = state.version
+    elif state.members or settings.endpoints:
+        view, cluster_warnings = check_running_cluster(stack, state, record, budget)
+        if legacy_records and (
+            obstacle := takeover.find_foreign_member_blocking_upgrade(
+                settings.cluster, request.stack_id, legacy_records, view
+            )
+        ):
+            raise obstacle
+        version = view.version
+        warnings += cluster_warnings
+    warnings.append(existing_cluster.check_logins_without_client_cert_auth(stack, state))
+    longest_identity = Identity(
+        settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
+    )
+    record = add_published_etcd_releases(services, settings, record, version)
+    stack.settings = with_published_etcd_releases(settings, record.published_releases)
+    warnings[:0] = new_members.check_settings_of_update(record, previous, state, view)
+    # Release 0.2 accepted the document, but did not store it.
+    spec = replace(
+        build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
+        already_validated=bool(legacy_records),
+    )
+    check_version_has_options(settings.etcd_options, spec.version)
+    check_user_data_has_no_new_problems(stack, spec, version)
+    services.proxy.check_urls_reachable(mirror_etcd_and_iter_download_urls(services, settings, spec, image))
+    if settings.restore_from and not state.cluster_id:
+        restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
+        record = replace(
+            record,
+            restore_snapshot=restore_sources.validate_snapshot_and_revoke_leases(settings.restore_from)[0],
+        )
+    if legacy_records:
+        takeover.write_migrated_state(services, request.prefix, state, state_version)
+        record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
+    warnings += [
+        ca_import.build_shared_ca_warning(stack),
+        releases.describe_untested_version(spec.version or version),
+        *record.warnings,
+    ]
+    ca_import.import_authority_if_pending(stack)
+    record = replace(record, version=version, warnings=tuple(filter(None, warnings)))
+    for warning in record.warnings:
+        logger.warning("%s", warning)
+    return record
+
+
+def with_image(record: StoredSettings, image: ImageDescription) -> StoredSettings:
+    """Return a copy of the settings record that describes this image."""
+    return replace(
+        record,
+        root_device=image.root_device,
+        architecture=image.architecture,
+        image_size=image.size,
+        image_name=image.name,
+    )
+
+
+def _check_tls_unchanged(settings: Settings, state: State) -> None:
+    """Raise Refused if the update turns TLS on or off."""
+    member_tls_modes = {managed.identity.tls for managed in state.members}
+    if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
+        current = "on" if True in member_tls_modes else "off"
+        raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
+
+
+def _check_restore_parameter_unchanged(
+    settings: Settings, state: State, previous_snapshot: str | None
+) -> None:
+    """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
+
+    An existing cluster keeps its data, so the snapshot would not be restored. ``previous_snapshot`` is the previous
+    value of RestoreFrom, or None if that is unknown.
+    """
+    if state.cluster_id and settings.restore_from and previous_snapshot not in (None, settings.restore_from):
+        raise Refused(
+            "RestoreFrom is only for a new cluster, and this stack has one",
+            'set RestoreFrom="", and create another stack if you want the data of the snapshot',
+        )
+
+
+def _check_offsite_bucket_by_writing_copies(stack: Stack, state: State) -> None:
+    """Raise Refused if the bucket for offsite snapshot copies is not durable or not writable.
+
+    The test writes the stack's parameters and its certificate authority to the bucket. Call this only when
+    ``SnapshotCopyBucket`` changes. A bucket that fails later must not block other updates.
+    """
+    bucket, account = (
+        stack.services.open_copy_bucket(stack.settings.copy_bucket),
+        stack.stored_settings.stack_id.split(":")[4],
+    )
+    retry_until_permitted(stack.services, lambda: bucket.check_is_offsite_with_object_lock(account))
+    retry_until_permitted(stack.services, lambda: offsite_copies.copy_parameters_and_authority(stack, state))
+
+
+def _check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
+    """Raise Refused if the EBS volume is too small for etcd's database quota.
+
+    An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
+    """
+    before, after = dict(record.previous_properties), dict(record.properties)
+    is_unchanged = all(
+        after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
+    )
+    if not (state.members and is_unchanged) and (
+        error := find_volume_size_error(settings.volume_gib, settings.quota)
+    ):
+        raise error
+
+
+def _check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
+    """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
+
+    This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be
+    listed, nothing is refused.
+    """
+    name = parse_stack_name(stack_id)
+    try:
+        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_parameters_of_failed_stacks(name))
+    except Refused as reason:
+        logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
+        return
+    if snapshot:
+        raise Refused(
+            f"the last stack {name} failed before it had restored its snapshot",
+            f"set RestoreFrom={snapshot}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
+        )
