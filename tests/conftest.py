@@ -20,6 +20,9 @@ import etcd_resize  # noqa: F401 — before etcd3 and protobuf, see there
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, require_etcd
 
+# These helpers hold the assertions of whole stack tests, whose failures need pytest's explanations.
+pytest.register_assert_rewrite("tests.support.stacks")
+
 _subnets = count(1)
 
 settings.register_profile("few", deadline=None, max_examples=15, derandomize=True)

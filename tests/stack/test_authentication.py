@@ -25,6 +25,7 @@ from tests.support.checkout.doc_pages import read_command_blocks, read_commands_
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes import etcdctl_writes
 from tests.support.processes.clients import ClientProgram
+from tests.support.stacks.passwords import parse_printed_password
 from tests.support.stacks.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
 from tests.support.stacks.playground_files import find_files_containing
 
@@ -205,11 +206,6 @@ def test_manually_enabled_auth_is_reported_and_users_survive_a_ca_rotation(
             download()
             client.assert_still_writing()
         assert playground.invoke_function("users", "Watch/ClusterHealth")["state"] == "healthy"
-
-
-def parse_printed_password(printed: str) -> str:
-    """Return the password from the Patroni settings that the command has printed."""
-    return re.findall(r"^  password: (\w+)$", printed, re.MULTILINE)[0]
 
 
 def enable_auth(desk: DocShell) -> str:

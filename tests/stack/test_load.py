@@ -12,8 +12,8 @@ import pytest
 
 from playground.client.local import Playground
 from playground.host import control_groups
-from tests.stack.test_outages import OnCallSession, fill_database
 from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.stacks.on_call import OnCallSession, fill_database
 
 (COMPACT_COMMAND,) = read_commands_inline("docs/incidents/database-full.md", "etcd-resize defragment")
 

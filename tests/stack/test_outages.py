@@ -7,98 +7,33 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from etcd_resize.certificates import pki
-from etcd_resize.errors import EtcdResizeError, Retryable
+from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import create_client
 from etcd_resize.planning.health.evidence import SLOW_FSYNCS_FOR_WARNING
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.tools import ROOT
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
-from playground.load.world import World
 from playground.machines import images
-from tests.stack.test_authentication import parse_printed_password
-from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.passwords import parse_printed_password
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
+from tests.support.stacks.on_call import QUOTA_BYTES, OnCallSession, fill_database
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
-MAX_REPAIR_COMMANDS = 3
-"""The maximum number of commands that a repair may take."""
 DAY_SECONDS = 86400
 STATE_KEY = "stacks/night/state.json"
-QUOTA_BYTES = 100_000_000
-"""The smallest quota that the template accepts."""
-LARGE_VALUE = "-" * 10**6
 SLOW_DISK_COMMAND = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=900000"]
 """A command that delays each fdatasync of a process by 0.9 seconds."""
 WRITER_COUNT = 3
-
-
-class OnCallSession:
-    """A healthy cluster of three, and an operator who knows only the command ``status``."""
-
-    def __init__(self, playground: Playground, folder: Path) -> None:
-        self.world = World(playground, "night")
-        self.world.resize(3, QuotaBackendBytes=str(QUOTA_BYTES))
-        self.cleanup = ExitStack()
-        self.desk = DocShell(self.world, folder / "desk")
-        self.desk.run_and_keep_environment(['eval "$(etcd-resize connect)"'])
-
-        self._s3, self._bucket = playground.client("s3"), playground.get_outputs("night")["SnapshotsBucket"]
-
-    def read_object(self, name: str) -> dict[str, Any]:
-        """Read one of the cluster's JSON objects from the bucket."""
-        response = self._s3.get_object(Bucket=self._bucket, Key=f"night/{name}")
-        return dict(json.loads(response["Body"].read()))
-
-    def write_object(self, name: str, record: Mapping[str, Any]) -> None:
-        """Write one of the cluster's JSON objects to the bucket."""
-        self._s3.put_object(Bucket=self._bucket, Key=f"night/{name}", Body=json.dumps(record).encode())
-
-    def delete_objects(self, prefix: str) -> None:
-        """Delete the cluster's objects whose names start with this prefix."""
-        for stored in self._s3.list_objects_v2(Bucket=self._bucket, Prefix=f"night/{prefix}").get(
-            "Contents", ()
-        ):
-            self._s3.delete_object(Bucket=self._bucket, Key=stored["Key"])
-
-    def set_alarms(self, names: str, state: str) -> None:
-        """Set the state of these CloudWatch alarms, which have no metrics here."""
-        cloudwatch = self.world.playground.client("cloudwatch")
-        alarms = [
-            alarm["AlarmName"]
-            for alarm in cloudwatch.describe_alarms(AlarmNamePrefix="night-Watch-")["MetricAlarms"]
-        ]
-        for name in names.split():
-            (alarm,) = (alarm for alarm in alarms if f"-{name}Alarm" in alarm)
-            cloudwatch.set_alarm_state(AlarmName=alarm, StateValue=state, StateReason="a test")
-
-    def run_status(self) -> str:
-        return self.desk.run_commands(["etcd-resize status || true"])
-
-    def get_next_command(self) -> str:
-        """Return the command that ``status`` suggests, or an empty string if it suggests none."""
-        match = re.search(r"^Next: (.+)$", self.run_status(), re.MULTILINE)
-        return match[1] if match else ""
-
-    def follow_advice(self, answers: str = MAX_REPAIR_COMMANDS * "night\n") -> list[str]:
-        """Run the commands that ``status`` suggests until it suggests none, and return them."""
-        commands, printed = list[str](), ""
-        while command := self.get_next_command():
-            commands.append(command.replace(" --stack night", ""))
-            assert len(commands) <= MAX_REPAIR_COMMANDS, printed
-            # The command asks for the stack's name, and exits with status 1 if more work remains.
-            printed = self.desk.run_commands([f"{command} || true"], answers=answers)
-        return commands
 
 
 @pytest.fixture(scope="module")
@@ -191,17 +126,6 @@ def leave_stale_nospace_alarm(night: OnCallSession) -> None:
 
 def raise_corruption_alarm(night: OnCallSession) -> None:
     raise_alarm(night, 2)
-
-
-def fill_database(night: OnCallSession, key_count: int = 1000) -> None:
-    """Write large values to up to ``key_count`` keys in turn, until the database is full."""
-    with night.world.connect() as gateway:
-        for number in range(2 * QUOTA_BYTES // len(LARGE_VALUE)):
-            with suppress(EtcdResizeError):
-                if (view := gateway.observe_cluster()).alarms:
-                    break
-                gateway.measure_write_latency(view.voters[0], f"/full/{number % key_count}", LARGE_VALUE)
-        wait_until(lambda: gateway.observe_cluster().alarms, "it is full")
 
 
 def slow_down_leader_disk(night: OnCallSession) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -18,6 +18,7 @@ from playground.load.write_stream import WriteStream
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.instances import terminate_members
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -25,16 +26,6 @@ WRITES_BEFORE_OUTAGE, MAX_LOST_WRITES = 500, 20
 """The number of writes before the outage, and how many of them may be lost: those of the last milliseconds."""
 (REPAIR_COMMANDS,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
 (RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/restore.md")["Go back to a snapshot"]
-
-
-def terminate_members(world: World, numbers: Iterable[int]) -> None:
-    """Terminate the instances of these members, even if they are protected."""
-    ec2, instances = (
-        world.playground.client("ec2"),
-        [world.get_machine(number).instance for number in numbers],
-    )
-    instance_power.disable_instance_protection(ec2, instances)
-    ec2.terminate_instances(InstanceIds=instances)
 
 
 def test_repair_recovers_a_lost_quorum_with_its_data(

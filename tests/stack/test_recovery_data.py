@@ -20,10 +20,10 @@ from playground.load.world import World
 from playground.load.write_stream import WriteStream
 from playground.load.writer import KeySequence, find_lost_writes
 from playground.machines import images
-from tests.stack.test_recovery import terminate_members
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.instances import terminate_members
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(600)]
 

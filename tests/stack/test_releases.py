@@ -25,13 +25,13 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
 from scripts.interface import files
-from tests.stack.test_security_groups import follow_advice, revoke_rules
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release
 from tests.support.processes.installers import KUBEADM, run_installer_cluster
 from tests.support.stacks.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.stacks.cluster_keys import read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
+from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 

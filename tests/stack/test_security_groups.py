@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
@@ -18,11 +17,17 @@ from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.load.writer import WriterTiming
-from tests.stack.test_resize import create_and_verify, delete_and_verify, grow_and_verify, shrink_and_verify
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.etcd import require_etcd
 from tests.support.processes.prometheus import query_instances, run_prometheus
 from tests.support.stacks.filtered_vpc import FilteredVpc, create_filtered_vpc
+from tests.support.stacks.resize_steps import (
+    create_and_verify,
+    delete_and_verify,
+    grow_and_verify,
+    shrink_and_verify,
+)
+from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -74,26 +79,6 @@ def test_cluster_is_created_resized_restored_and_monitored_behind_its_security_g
             shrink_and_verify(world, first)
         assert len(growth.ledger.acked_numbers) + len(shrinking.ledger.acked_numbers) > 1000
         delete_and_verify(world, desk)
-
-
-def revoke_rules(world: World, logical_id: str, direction: str, port: int | None = None) -> None:
-    """Delete the rules of one of the stack's groups through EC2, either all or those that begin at ``port``."""
-    ec2, group = world.playground.client("ec2"), world.playground.get_physical_ids(world.stack)[logical_id]
-    rules = ec2.describe_security_group_rules(Filters=[{"Name": "group-id", "Values": [group]}])
-    rule_ids = [
-        rule["SecurityGroupRuleId"]
-        for rule in rules["SecurityGroupRules"]
-        if rule["IsEgress"] == (direction == "egress") and port in {None, rule["FromPort"]}
-    ]
-    getattr(ec2, f"revoke_security_group_{direction}")(GroupId=group, SecurityGroupRuleIds=rule_ids)
-
-
-def follow_advice(desk: DocShell, printed: str) -> str:
-    """Run the next command in this output of ``status``, which must add rules, and return the new status."""
-    advice = re.search(r"^Next: (aws ec2 authorize-security-group-.+)$", printed, re.MULTILINE)
-    assert advice, printed
-    desk.run_commands([advice[1]])
-    return desk.run_commands(["etcd-resize status --wait 60"])
 
 
 def force_new_connections(world: World) -> AbstractContextManager[None]:

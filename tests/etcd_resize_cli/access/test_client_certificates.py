@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import bundles, client_certificates, connection, etcd_users
-from tests.etcd_resize_cli.access.test_etcd_users import STACK
+from tests.support.fakes.described_stack import STACK
 
 BUNDLE_FILES = {name: f"new {name}" for name in bundles.BUNDLE_FILE_NAMES.values()}
 

@@ -12,7 +12,7 @@ from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, RestartMember
 from etcd_resize_cli.access import client_certificates
 from etcd_resize_cli.cloud import stack_watcher
-from tests.etcd_resize_cli.access.test_etcd_users import STACK
+from tests.support.fakes.described_stack import STACK
 
 
 @pytest.mark.parametrize("may_read_events", [True, False])

@@ -10,17 +10,9 @@ import yaml
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import etcd_users
 from etcd_resize_cli.access.secrets_manager import SecretVersion
-from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import user as user_command
-
-STACK = Stack(
-    "etcd",
-    "id",
-    "CREATE_COMPLETE",
-    {},
-    {"ClientEndpoints": "https://a.internal:2379,https://b.internal:2379", "Domain": "internal"},
-)
+from tests.support.fakes.described_stack import STACK
 
 
 class FakeSecretsManager:

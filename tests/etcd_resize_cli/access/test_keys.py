@@ -20,9 +20,8 @@ from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certifi
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import command_history
 from etcd_resize_cli.errors import CommandError
+from tests.support.fakes.certificates import DAY_SECONDS, TlsCluster, invoke_action
 from tests.support.fakes.events import STATE_PREFIX
-from tests.unit.maintenance.test_client_certificates import invoke_action
-from tests.unit.maintenance.test_renewal import DAY_SECONDS, TlsCluster
 
 STACK = Stack(
     "etcd",

@@ -7,110 +7,17 @@ from __future__ import annotations
 
 import json
 import threading
-import time
-from collections.abc import Callable
-from datetime import UTC, datetime
-from functools import partial
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
-from botocore.exceptions import ClientError
 
-from etcd_resize_cli import release_files
-from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.diagnosis import cluster_list
-from etcd_resize_cli.subcommands import list as list_command
-from etcd_resize_cli.subcommands import status as status_command
 from playground.host.waiting import wait_until
 from scripts.release import read_version
-
-LATENCY_SECONDS = 0.05
-NOW, TEMPLATE = datetime.now(UTC), release_files.read_template_text("template.yaml")
-REPORT = {
-    "state": "healthy",
-    "has_quorum": True,
-    "wanted": 1,
-    "snapshot_age": 600,
-    "alarms": [],
-    "managed": [{"name": "etcd-1", "address": "10.0.0.1", "instance": "i-1"}],
-    "members": [
-        {"id": "1", "name": "etcd-1", "endpoint": "https://10.0.0.1:2379", "version": "3.6.17"}
-        | {
-            "healthy": True,
-            "leader": True,
-            "learner": False,
-            "db_size": 0,
-            "quota_used": 0,
-            "read_seconds": 0,
-        }
-    ],
-}
-INSTANCE = {
-    "InstanceId": "i-1",
-    "PrivateIpAddress": "10.0.0.1",
-    "State": {"Name": "running"},
-    "LaunchTime": NOW,
-}
-ACCESS_DENIED = ClientError({"Error": {"Code": "AccessDenied", "Message": "not here"}}, "DescribeStacks")
-
-
-class FakeAccount:
-    """A fake account that supports only read calls, each of which takes ``LATENCY_SECONDS``."""
-
-    exceptions = SimpleNamespace(ResourceNotFoundException=LookupError)
-
-    def __init__(self, *names: str, region: str = "eu-west-1") -> None:
-        self.names, self.region = names, region
-        self.calls: list[tuple[float, float]] = []
-        self.before_call: Callable[[str, dict[str, Any]], object] = lambda *_: None
-
-    def client(self, _: str) -> FakeAccount:
-        return self
-
-    def with_region(self, region: str) -> FakeAccount:
-        return FakeAccount("far", region=region)
-
-    def get_paginator(self, operation: str) -> Any:
-        return SimpleNamespace(paginate=lambda **request: [self._call(operation, **request)])
-
-    def __getattr__(self, operation: str) -> Any:
-        return partial(self._call, operation)
-
-    def _call(self, operation: str, **request: Any) -> Any:
-        started_at = time.monotonic()
-        self.before_call(operation, request)
-        time.sleep(LATENCY_SECONDS)
-        self.calls.append((started_at, time.monotonic()))
-        if self.region == "forbidden":
-            raise ACCESS_DENIED
-        stack = {
-            "StackStatus": "CREATE_COMPLETE",
-            "Parameters": [{"ParameterKey": "ClusterSize", "ParameterValue": "1"}],
-            "Outputs": [{"OutputKey": "Provider", "OutputValue": "arn:provider"}],
-        }
-        return {
-            "describe_regions": {
-                "Regions": [{"RegionName": name} for name in (self.region, "us-west-2", "forbidden")]
-            },
-            "describe_stacks": {
-                "Stacks": [stack | {"StackName": name, "StackId": name} for name in self.names]
-            },
-            "get_template": {
-                "TemplateBody": {"Resources": {}} if request.get("StackName") == "parent" else TEMPLATE
-            },
-            "get_template_summary": {"ResourceTypes": ["Custom::EtcdCluster"]},
-            "invoke": {"Payload": SimpleNamespace(read=lambda: json.dumps(REPORT))},
-            "describe_instances": {"Reservations": [{"Instances": [INSTANCE]}]},
-            "describe_alarms": {"MetricAlarms": []},
-            "list_rules": {"Rules": []},
-            "list_stack_resources": {"StackResourceSummaries": []},
-        }[operation]
-
-    def run_command(self, *arguments: str) -> int:
-        command = status_command.run if arguments[0] == "status" else list_command.run
-        return command(cast("Account", self), "etcd", build_parser().parse_args(arguments))
+from tests.support.fakes.account import (
+    ACCESS_DENIED,
+    FakeAccount,
+)
 
 
 def test_list_prints_each_cluster_but_not_its_parent_stack(

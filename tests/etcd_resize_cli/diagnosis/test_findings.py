@@ -2,81 +2,35 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
 from typing import Any
 
 import pytest
 
-from etcd_resize.errors import Missing, Problem, ProblemKind
+from etcd_resize.errors import Missing, Problem
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import StackDescription
-from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.replacement import find_self_update_problem
-from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import find_instance_type_with_enough_memory
 from tests.support.fakes.failure_scenarios import build_scenario_report
+from tests.support.fakes.health_reports import (
+    GIB,
+    UNREACHABLE,
+    build_health_report,
+    build_member,
+    build_problems,
+    get_recommended_command,
+)
 from tests.support.fakes.situations import parse_situation
-
-GIB = 1024**3
-UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}
-
-
-def build_member(number: int, **overrides: Any) -> dict[str, Any]:
-    """Build a member entry of the health report. Member 1 is the leader."""
-    return {
-        "id": f"{number:x}",
-        "name": f"etcd-{number}",
-        "endpoint": f"https://10.0.0.{number}:2379",
-        "healthy": True,
-        "problem": "",
-        "leader": number == 1,
-        "learner": False,
-        "version": "3.6.17",
-        "db_size": GIB // 10,
-        "db_in_use": GIB // 10,
-        "quota_used": 0.05,
-        "read_seconds": 0.002,
-    } | overrides
-
-
-def build_health_report(
-    *members: dict[str, Any], problems: Iterable[Problem] = (), **overrides: Any
-) -> dict[str, Any]:
-    """Build the health report of a stack that manages three members with the default quota."""
-    managed = [
-        {"name": f"etcd-{number}", "address": f"10.0.0.{number}", "instance": f"i-{number}", "quota": 2 * GIB}
-        for number in (1, 2, 3)
-    ]
-    base = {"state": "degraded", "has_quorum": True, "wanted": 3, "members": members, "managed": managed}
-    return base | {"findings": {"problems": [*map(to_dict, problems)], "warnings": []}} | overrides
-
-
-def build_problems(kind: ProblemKind, *members: str) -> list[Problem]:
-    """Build one problem of the given kind for each member."""
-    return [Problem(kind, "any text", member=member) for member in members]
 
 
 def build_instance(number: int, state: str = "running", **overrides: Any) -> MemberInstance:
     return MemberInstance(f"etcd-{number}", f"10.0.0.{number}", f"i-{number}", state, **overrides)
-
-
-def get_recommended_command(health: dict[str, Any], *instances: MemberInstance, **overrides: Any) -> str:
-    """Return the command that ``status`` recommends, and check that the template accepts its parameters."""
-    recommended = choose_next_command(diagnose_problems(parse_situation(health, instances, **overrides)))
-    assignments = (
-        re.findall("[A-Z][A-Za-z]+=[^ ]+", recommended) if recommended.startswith("etcd-resize") else []
-    )
-    parameters.check_allowed_values(
-        parameters.parse_assignments(assignments, release_template.get_parameter_types()),
-        release_template.get_allowed_values(),
-    )
-    return recommended
 
 
 HEALTHY_MEMBERS = [build_member(1), build_member(2), build_member(3)]

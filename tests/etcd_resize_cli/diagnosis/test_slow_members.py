@@ -11,32 +11,16 @@ from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.etcd_resize_cli.diagnosis.test_findings import (
+from tests.support.fakes.health_reports import (
+    SLOW_READ,
     UNREACHABLE,
-    build_health_report,
-    build_member,
-    build_problems,
+    build_report,
     get_recommended_command,
 )
 from tests.support.fakes.situations import parse_situation
 
-SLOW_READ = {"read_seconds": 0.9}
 READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}
 WRITE_TIMEOUT = {"healthy": False, "problem": "cannot write through it: no answer in time"}
-
-
-def build_report(
-    *overrides: dict[str, Any], slow_volumes: str = "", leader_evidence: dict[str, Any] | None = None
-) -> dict[str, Any]:
-    """Build a health report with one member for each override. ``slow_volumes`` has one digit for each member ID."""
-    members = [build_member(number, **override) for number, override in enumerate(overrides, 1)]
-    timed_out = [member["id"] for member in members if member["read_seconds"] is None]
-    # A real report warns of a slow volume only if the member has answered its test read.
-    warned = [number for number in slow_volumes if number not in timed_out]
-    problems = [*build_problems("slow", *timed_out), *build_problems("slow-fsync", *warned)]
-    evidence = {f"etcd-{number}": {"slow_fsyncs": 19} for number in slow_volumes}
-    evidence |= {} if leader_evidence is None else {"etcd-1": leader_evidence}
-    return build_health_report(*members, problems=problems, **({"evidence": evidence} if evidence else {}))
 
 
 def test_slow_leader_steps_down_before_it_is_replaced() -> None:

@@ -10,7 +10,7 @@ from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
-from tests.etcd_resize_cli.diagnosis.test_slow_members import SLOW_READ, build_report
+from tests.support.fakes.health_reports import SLOW_READ, build_report
 from tests.support.fakes.situations import parse_situation
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)

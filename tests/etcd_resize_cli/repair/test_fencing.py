@@ -25,14 +25,14 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.etcd_resize_cli.repair.test_recovery import (
+from tests.support.fakes.recovery_stacks import request_recovery
+from tests.support.fakes.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
     get_instance,
     interrupt_restore,
 )
-from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
 from tests.support.fakes.situations import parse_situation
 

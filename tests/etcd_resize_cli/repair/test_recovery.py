@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -17,7 +17,6 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import findings
@@ -30,65 +29,23 @@ from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.certificates import find_rejecting_members, invoke_action
 from tests.support.fakes.etcd import FakeGateway
 from tests.support.fakes.recovery_stacks import request_recovery
+from tests.support.fakes.recovery_steps import (
+    count_writes,
+    create_stack,
+    get_host,
+    get_instance,
+    interrupt_restore,
+    repair,
+)
 from tests.support.fakes.simulated_recovery import (
     MEMORY_FAULT_OUTPUT,
-    Host,
     SimulatedOperations,
     SimulatedStack,
     build_member_stack,
 )
-from tests.unit.maintenance.test_client_certificates import find_rejecting_members, invoke_action
-
-
-def create_stack(size: int, **settings: str) -> SimulatedStack:
-    """Create a stack that has one write before its snapshot, and one after it."""
-    world = SimulatedStack(settings=settings)
-    world.resize(size)
-    world.write()
-    world.take_snapshot()
-    world.write()
-    world.etcd.history.clear()
-    return world
-
-
-def get_instance(world: SimulatedStack, number: int) -> str:
-    return get_entry_instance(world.member_entries[number - 1])
-
-
-def get_host(world: SimulatedStack, number: int) -> Host:
-    return world.hosts[get_instance(world, number)]
-
-
-def count_writes(world: SimulatedStack) -> int:
-    database = world.read_database()
-    assert database, "the cluster has no quorum"
-    return len(database.writes)
-
-
-def repair(world: SimulatedStack, give_up: Collection[str] = ()) -> str:
-    """Run a repair with ``--yes``, assert that it exits with 0, and return its output."""
-    world.synchronize()
-    operations = SimulatedOperations(world)
-    assert RepairWorkflow(operations, give_up=give_up).run().is_complete
-    return operations.output.getvalue()
-
-
-def interrupt_restore(world: SimulatedStack, phase: str) -> None:
-    """Start a restore, and kill the function in this phase, as soon as the new cluster runs."""
-    old_cluster_id = world.etcd.cluster_id
-
-    def interrupt() -> None:
-        if world.state.recovery.phase == phase and world.etcd.cluster_id != old_cluster_id:
-            raise KeyboardInterrupt
-
-    world.before_side_effect = interrupt
-    with pytest.raises(KeyboardInterrupt):
-        Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
-    world.before_side_effect = lambda: None
-    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("cause", ["is_disk_full", "is_firewalled"])

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize_cli.repair.recovery import Recovery
-from tests.etcd_resize_cli.repair.test_recovery import create_stack, get_instance, repair
+from tests.support.fakes.recovery_steps import create_stack, get_instance, repair
 from tests.support.fakes.simulated_recovery import SimulatedOperations
 
 ORDERS = ("/service/orders/",)

@@ -10,7 +10,7 @@ from etcd_resize.model.membership import Member
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.etcd_resize_cli.repair.test_recovery import create_stack, get_host, get_instance
+from tests.support.fakes.recovery_steps import create_stack, get_host, get_instance
 from tests.support.fakes.simulated_recovery import SimulatedOperations
 
 

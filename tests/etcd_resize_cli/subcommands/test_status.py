@@ -7,7 +7,7 @@ import json
 import pytest
 
 from etcd_resize_cli.subcommands import status
-from tests.etcd_resize_cli.diagnosis.test_cluster_list import ACCESS_DENIED, REPORT, FakeAccount
+from tests.support.fakes.account import ACCESS_DENIED, REPORT, FakeAccount
 
 
 def test_text_json_and_list_show_the_same_findings(

@@ -20,9 +20,7 @@ from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, KEY_FILE, ReleaseArchiv
 from playground.machines import rootfs
 from playground.machines.containers import CLOUD_INIT_SEED_DIR, Container
 from playground.machines.network import Network
-from tests.integration.instance import test_coreos_cloudinit as coreos
-from tests.integration.instance import test_ignition_boot as ignition
-from tests.integration.instance.test_cloud_init import build_release_archive
+from tests.support.machines import coreos_boot, ignition_boot
 from tests.support.machines.join_scenario import (
     RECOVERY_TOKEN,
     TIMEOUT_SECONDS,
@@ -30,6 +28,7 @@ from tests.support.machines.join_scenario import (
     run_host_cluster,
 )
 from tests.support.machines.loop_disk import LoopDisk, mount_loop_disk
+from tests.support.machines.release_archive import build_release_archive
 from tests.support.processes.tls import generate_key_pair
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
@@ -47,7 +46,7 @@ class Instance:
 
     def publish(self, content: bytes) -> str:
         """Serve a file until ``downloads`` is closed, and return its URL."""
-        server = coreos.DocumentServer(content, 0, self.cluster.within.gateway_address)
+        server = coreos_boot.DocumentServer(content, 0, self.cluster.within.gateway_address)
         self.downloads.callback(server.stop)
         return server.url
 
@@ -90,25 +89,25 @@ def boot_with_cloud_init(instance: Instance) -> None:
 def boot_with_coreos_cloudinit(instance: Instance) -> None:
     machine, document = instance.machine, userdata.render("coreos-cloudinit", instance.cluster.spec, b"")
     fetcher = userdata.render_fetcher("coreos-cloudinit", instance.publish(document), document)
-    coreos.install_coreos_files(machine.upper_dir, rootfs.ensure_rootfs(), fetcher, machine.address)
+    coreos_boot.install_coreos_files(machine.upper_dir, rootfs.ensure_rootfs(), fetcher, machine.address)
     machine.start()
 
 
 def boot_as_flatcar(instance: Instance) -> None:
-    ignition.prepare_first_boot(instance.machine.upper_dir)
-    ignition.boot_as_flatcar(instance.machine, instance.cluster.spec)
+    ignition_boot.prepare_first_boot(instance.machine.upper_dir)
+    ignition_boot.boot_as_flatcar(instance.machine, instance.cluster.spec)
 
 
 def boot_as_fedora(instance: Instance) -> None:
-    ignition.prepare_first_boot(instance.machine.upper_dir)
-    ignition.boot_as_fedora(instance.machine, instance.cluster.spec)
+    ignition_boot.prepare_first_boot(instance.machine.upper_dir)
+    ignition_boot.boot_as_fedora(instance.machine, instance.cluster.spec)
 
 
 @pytest.fixture
 def instance(
     boot: Callable[[Instance], None], file_system: str, net: Network, tmp_path: Path
 ) -> Iterator[Instance]:
-    version = coreos.ETCD_VERSION if boot is boot_with_coreos_cloudinit else "default"
+    version = coreos_boot.ETCD_VERSION if boot is boot_with_coreos_cloudinit else "default"
     with ExitStack() as cleanup:
         disk = cleanup.enter_context(mount_loop_disk(tmp_path, file_system))
         cluster = cleanup.enter_context(run_host_cluster(tmp_path / "cluster", net, version))

@@ -11,7 +11,6 @@ import hashlib
 import platform
 import re
 import subprocess
-import tarfile
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
@@ -41,6 +40,7 @@ from tests.support.machines.join_scenario import (
     check_member_lifecycle,
     run_host_cluster,
 )
+from tests.support.machines.release_archive import build_release_archive
 from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
@@ -327,19 +327,6 @@ def test_etcd_is_installed_before_user_scripts_and_starts_after_them(
 
 
 # --- Installing an etcd release ---
-
-
-def build_release_archive(folder: Path, programs: tuple[str, ...] = ("etcd", "etcdctl")) -> bytes:
-    """Build an archive like etcd's releases, with all files in a folder named etcd-vX-linux-ARCH."""
-    name = "etcd-v3.5.1-linux-amd64"
-    etcd = require_etcd()
-    (folder / "README.md").write_text("not a program")
-    path = folder / f"{name}.tar.gz"
-    with tarfile.open(path, "w:gz", compresslevel=1) as archive:
-        archive.add(folder / "README.md", f"{name}/README.md")
-        for binary in programs:
-            archive.add(etcd.parent / binary, f"{name}/{binary}")
-    return path.read_bytes()
 
 
 PRESIGNED_QUERY = (

@@ -25,8 +25,8 @@ from playground.host.journal import Journal
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from playground.machines.machines import Machine, MachineError
-from tests.playground.machines.test_machines import set_termination_protection
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
+from tests.support.stacks.instances import set_termination_protection
 
 
 def build_machine(number: int, **overrides: Any) -> Machine:

@@ -28,7 +28,6 @@ from playground.host.waiting import wait_until
 from playground.machines import containers, network, rootfs
 from playground.machines.containers import Container
 from playground.machines.machines import Machine, MachineError
-from tests.playground.machines.test_machines import list_machine_events
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.machines.containers import (
@@ -40,6 +39,7 @@ from tests.support.machines.containers import (
 )
 from tests.support.processes.addresses import CONTAINERS_NETWORK, KILLED_PLAYGROUND_NETWORK, find_free_port
 from tests.support.processes.etcd import read_cluster_view
+from tests.support.stacks.instances import list_machine_events
 from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 
 pytestmark = [

@@ -17,6 +17,7 @@ from playground.machines.machines import Machine
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient, encode_user_data_parameter
 from tests.support.machines.containers import is_member_healthy
 from tests.support.processes.addresses import PLAYGROUND_NETWORK
+from tests.support.stacks.instances import list_machine_events, set_termination_protection
 
 pytestmark = pytest.mark.stack
 
@@ -48,12 +49,6 @@ def get_only_machine(cloud: StackClient) -> Machine:
     return machine
 
 
-def set_termination_protection(cloud: StackClient, machine: Machine, *, protected: bool) -> None:
-    cloud.ec2.modify_instance_attribute(
-        InstanceId=machine.instance, DisableApiTermination={"Value": protected}
-    )
-
-
 def becomes_true(condition: Callable[[], bool]) -> bool:
     """Poll the condition for up to 15 seconds, and return whether it became true."""
     deadline = time.monotonic() + 15
@@ -62,12 +57,6 @@ def becomes_true(condition: Callable[[], bool]) -> bool:
             return False
         time.sleep(0.05)
     return True
-
-
-def list_machine_events(cloud: StackClient, machine: Machine) -> list[str]:
-    """Return the actions that the journal has recorded for this machine, oldest first."""
-    records = cloud.playground.journal.read_records()
-    return [r["what"] for r in records if r["kind"] == "machine" and r["instance"] == machine.instance]
 
 
 def test_a_machine_boots_etcd_from_its_user_data(cloud: StackClient, stack: str) -> None:

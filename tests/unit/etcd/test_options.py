@@ -16,9 +16,9 @@ from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize_cli.deployment.existing_cluster import parse_options_parameter
 from etcd_resize_cli.errors import CommandError
 from playground.host.tools import ROOT
+from tests.support.checkout.templates import IDENTITY, find_values_in_user_data
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
-from tests.unit.templates.test_parameters import IDENTITY, find_values_in_user_data
 
 
 @pytest.mark.parametrize(

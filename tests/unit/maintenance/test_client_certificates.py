@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Any
 
 import pytest
-from cryptography import x509
 
 from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
@@ -23,30 +19,19 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning import clients
 from etcd_resize.planning.users import UserAccount
 from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.certificates import (
+    DAY_SECONDS,
+    YEAR_SECONDS,
+    TlsCluster,
+    find_rejecting_members,
+    invoke_action,
+    parse_certificate,
+)
+from tests.support.fakes.crashes import CrashInjector, Killed
 from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
 from tests.support.fakes.situations import format_headline
 from tests.support.fakes.stack import FakeStack
-from tests.unit.maintenance.test_offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
-from tests.unit.maintenance.test_renewal import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
-from tests.unit.resources.test_cluster_crashes import CrashInjector, Killed
-
-
-def invoke_action(world: FakeStack, action: str, name: str = "", **extra_fields: object) -> dict[str, Any]:
-    """Invoke a client certificate action with a valid proof of access, and return the response."""
-    proof = hashlib.sha256(world.bucket.key_store.get("etcd/client/client-key.pem", b"")).hexdigest()
-    event = {"stack": STATE_PREFIX, "action": action, "name": name, "proof": proof, **extra_fields}
-    return client_certificates.handle_client_certificate_request(world.create_services(), event, 800.0)
-
-
-def find_rejecting_members(world: FakeStack, serial: str) -> list[str]:
-    """Return the names of the members whose revocation list contains this serial number."""
-    return sorted(
-        machine.identity.name
-        for machine in world.machines.values()
-        if x509.load_pem_x509_crl(machine.revoked.encode()).get_revoked_certificate_by_serial_number(
-            int(serial, 16)
-        )
-    )
 
 
 def collect_warnings(world: FakeStack) -> dict[str, str]:

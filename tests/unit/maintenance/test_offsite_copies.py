@@ -18,18 +18,12 @@ from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model.specs import RestoreSnapshot
 from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems
+from tests.support.fakes.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
 from tests.support.fakes.stack import FakeStack
 
-COPY_PREFIX = "000000000000/eu-west-1/etcd/"
 HOUR_SECONDS = 3600.0
-
-
-def create_stack_with_copy_bucket(**settings: str) -> FakeStack:
-    clock = FakeClock(now=1_795_000_000.0)
-    return FakeStack(clock=clock, settings={"Tls": "on", "SnapshotCopyBucket": "copies", **settings})
 
 
 def run_snapshot_action(world: FakeStack) -> dict[str, str]:

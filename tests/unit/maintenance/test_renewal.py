@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -17,47 +16,10 @@ from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
+from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
 from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeMachine
 from tests.support.processes.tls import Issuer
-from tests.unit.resources.test_cluster_crashes import CrashableStack, CrashInjector, Killed
-
-DAY_SECONDS = 86400
-YEAR_SECONDS = 366 * DAY_SECONDS
-
-
-class TlsCluster(CrashableStack):
-    """A new cluster with TLS."""
-
-    def __init__(self, size: int = 3) -> None:
-        super().__init__(clock=FakeClock(now=1_795_000_000.0), settings={"Tls": "on"})
-        self.stack_members = self.create_cluster(size)
-
-    def advance_and_renew(self, seconds: float) -> None:
-        """Advance the clock, then renew certificates as the hourly schedule does."""
-        self.clock.now += seconds
-        renew_certificates_of_all_stacks(self.create_services())
-
-    def find_instance(self, number: int) -> FakeMachine:
-        return next(
-            machine for machine in self.machines.values() if machine.identity.name == f"etcd-{number}"
-        )
-
-    def read_certificates(self) -> dict[str, x509.Certificate]:
-        """Return the current certificate of each member, keyed by the member's name."""
-        return {
-            machine.identity.name: parse_certificate(machine.certificate)
-            for machine in self.machines.values()
-        }
-
-    def read_stored_json(self, name: str) -> dict[str, Any]:
-        content: dict[str, Any] = json.loads(self.bucket.key_store[f"etcd/{name}"])
-        return content
-
-
-def parse_certificate(text: str) -> x509.Certificate:
-    return x509.load_pem_x509_certificate(text.encode())
 
 
 def get_alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:

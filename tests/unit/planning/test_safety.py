@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.unit.maintenance.test_client_certificates import invoke_action
 
 
 def create_cluster(size: int, leader: int, *cuts: tuple[int, int], **settings: str) -> MonitoredStack:

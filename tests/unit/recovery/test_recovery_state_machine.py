@@ -34,7 +34,9 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
+from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.resize_state_machine import Killed, ResizeStateMachine
 from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
@@ -43,8 +45,6 @@ from tests.support.fakes.simulated_recovery import (
     SimulatedStack,
     build_member_stack,
 )
-from tests.unit.maintenance.test_client_certificates import invoke_action
-from tests.unit.resources.test_cluster_state_machine import Killed, ResizeStateMachine
 
 MAX_ADVISED_COMMANDS = 4
 FIREWALL_ADVICE = "let the functions reach the TCP ports"

@@ -6,18 +6,13 @@ describes how to add one.
 
 from __future__ import annotations
 
-import base64
-import gzip
 import os
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
 from pathlib import Path
-from urllib.parse import unquote
 
 import pytest
-import yaml
 
 from etcd_resize.cloudformation.request import (
     PROPERTY_DEFAULTS,
@@ -30,29 +25,16 @@ from etcd_resize.etcd.tuning import CLIENT_SETTINGS
 from etcd_resize.instance.instance_files import UNSET_VARIABLES
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.serialization import to_json
-from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
-from playground.host.tools import ROOT
 from scripts.interface.files import get_archive_version, list_release_archives
+from tests.support.checkout.templates import (
+    TEMPLATE,
+    TEMPLATE_DEFAULTS,
+    evaluate_settings,
+    find_values_in_user_data,
+)
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
-
-TEMPLATE = yaml.load((ROOT / "template.yaml").read_text(), TemplateLoader)  # noqa: S506 - It is a safe loader.
-TEMPLATE_DEFAULTS = {name: str(spec.get("Default", "")) for name, spec in TEMPLATE["Parameters"].items()}
-RESOLVED_REFERENCES = {
-    "AWS::StackName": "etcd",
-    "Provider.Arn": events.FUNCTION_ARN,
-    "ImageId": events.IMAGE_ID,
-}
-"""The values that CloudFormation looks up during a deployment."""
-IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")
-
-
-def evaluate_settings(parameters: Mapping[str, str]) -> dict[str, str]:
-    """Return the properties that the template gives ``Custom::EtcdSettings``. Other parameters keep their defaults."""
-    values = {**TEMPLATE_DEFAULTS, **RESOLVED_REFERENCES, **parameters}
-    return TemplateEvaluator(TEMPLATE, values).evaluate_settings()
 
 
 def choose_custom_parameters(name: str) -> dict[str, str]:
@@ -76,16 +58,6 @@ def choose_custom_parameters(name: str) -> dict[str, str]:
     pytest.fail(
         f"the function accepts none of the allowed values, limits and examples of {name} in template.yaml"
     )
-
-
-def find_values_in_user_data(variable: str, parameters: Mapping[str, str]) -> set[str]:
-    """Return all values that a new member's UserData assigns to an etcd variable, also under its experimental name."""
-    text = FakeStack(settings=evaluate_settings(parameters)).render_user_data(IDENTITY)
-    # Ignition's files are URL-encoded, inside a gzipped document.
-    for packed in re.findall(r"data:;base64,([\w+/=]+)", text):
-        text += unquote(gzip.decompress(base64.b64decode(packed)).decode())
-    option = variable.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_")
-    return set(re.findall(rf"ETCD_(?:EXPERIMENTAL_)?{option}='?([^\s'\"\\]+)", text))
 
 
 @pytest.mark.parametrize("dialect", RENDERERS)

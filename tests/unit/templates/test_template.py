@@ -6,11 +6,9 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from etcd_resize.cloudformation.request import (
     CLUSTER_RESOURCE_TYPE,
@@ -35,8 +33,8 @@ from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
 from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
 from etcd_resize.model.records import State
 from etcd_resize.planning.check_memory import NEW_STACK_MB
-from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
+from tests.support.checkout.templates import load_template
 from tests.support.fakes import events
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, build_event
 from tests.support.stacks.permissions import Call, Grant
@@ -51,11 +49,6 @@ PROVIDER_DEPENDENCIES = {
     "MemberSecurityGroup": "the rule that lets it in to the members",
     "MembersReachMembers": "the rule that keeps the quorum together while members leave",
 }
-
-
-def load_template(path: Path) -> dict[str, Any]:
-    document: dict[str, Any] = yaml.load(path.read_text(), TemplateLoader)  # noqa: S506 - a safe one
-    return document
 
 
 TEMPLATE = load_template(ROOT / "template.yaml")

@@ -10,7 +10,7 @@ import pytest
 
 from playground.host.tools import ROOT
 from scripts.interface import files
-from tests.unit.templates.test_template import load_template
+from tests.support.checkout.templates import load_template
 
 NESTED_STACK_TYPE = "AWS::CloudFormation::Stack"
 

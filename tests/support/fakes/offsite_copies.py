@@ -1,0 +1,13 @@
+"""Create a fake stack that copies its snapshots to another bucket."""
+
+from __future__ import annotations
+
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.stack import FakeStack
+
+COPY_PREFIX = "000000000000/eu-west-1/etcd/"
+
+
+def create_stack_with_copy_bucket(**settings: str) -> FakeStack:
+    clock = FakeClock(now=1_795_000_000.0)
+    return FakeStack(clock=clock, settings={"Tls": "on", "SnapshotCopyBucket": "copies", **settings})

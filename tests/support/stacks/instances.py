@@ -1,0 +1,32 @@
+"""Protect, terminate and inspect the instances of a stack in the playground."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from etcd_resize_cli.cloud import instance_power
+from playground.load.world import World
+from playground.machines.machines import Machine
+from tests.playground.stack_client import StackClient
+
+
+def set_termination_protection(cloud: StackClient, machine: Machine, *, protected: bool) -> None:
+    cloud.ec2.modify_instance_attribute(
+        InstanceId=machine.instance, DisableApiTermination={"Value": protected}
+    )
+
+
+def list_machine_events(cloud: StackClient, machine: Machine) -> list[str]:
+    """Return the actions that the journal has recorded for this machine, oldest first."""
+    records = cloud.playground.journal.read_records()
+    return [r["what"] for r in records if r["kind"] == "machine" and r["instance"] == machine.instance]
+
+
+def terminate_members(world: World, numbers: Iterable[int]) -> None:
+    """Terminate the instances of these members, even if they are protected."""
+    ec2, instances = (
+        world.playground.client("ec2"),
+        [world.get_machine(number).instance for number in numbers],
+    )
+    instance_power.disable_instance_protection(ec2, instances)
+    ec2.terminate_instances(InstanceIds=instances)
