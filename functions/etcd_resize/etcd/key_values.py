@@ -17,7 +17,8 @@ import grpc
 from etcd3 import etcdrpc
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.client import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES, EtcdClient
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.connection import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES
 from etcd_resize.model.key_values import (
     GuardedWrite,
     RejectedWrites,

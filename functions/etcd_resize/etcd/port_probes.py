@@ -18,7 +18,13 @@ from urllib.parse import urlsplit
 import grpc
 from etcd3 import etcdrpc
 
-from etcd_resize.etcd import client
+from etcd_resize.etcd.client import http_probes, rpc_errors
+from etcd_resize.etcd.client.connection import (
+    CHANGE_TIMEOUT_SECONDS,
+    DUMMY_USER,
+    Connection,
+    TokenInterceptor,
+)
 from etcd_resize.model.member_activity import V2_REQUESTS, parse_member_activity
 from etcd_resize.model.membership import Credentials, User, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
@@ -53,7 +59,7 @@ def _probe_connection(url: str, credentials: Credentials | None) -> PortProbe:
             address = (parts.hostname or "", parts.port or 0)
             connection = cleanup.enter_context(socket.create_connection(address, CONNECT_TIMEOUT_SECONDS))
             if credentials:
-                context = client.create_tls_context(credentials)
+                context = http_probes.create_tls_context(credentials)
                 connection = cleanup.enter_context(
                     context.wrap_socket(connection, server_hostname=parts.hostname)
                 )
@@ -81,7 +87,7 @@ def _probe_client_port(url: str, credentials: Credentials | None, user: User | N
         probe = replace(
             probe, requires_certificate={"accepted": False, "rejected": True}.get(anonymous.connection)
         )
-    metrics = client.fetch_http_page(url, "/metrics", credentials) or ""
+    metrics = http_probes.fetch_http_page(url, "/metrics", credentials) or ""
     activity = parse_member_activity(metrics)
     probe = replace(
         probe,
@@ -99,27 +105,27 @@ def _parse_gauge(metrics: str, name: str) -> int | None:
 
 def _probe_authentication(probe: PortProbe, credentials: Credentials | None, user: User | None) -> PortProbe:
     """Return ``probe`` with the results of a read without a login, and of a login."""
-    interceptor = client.TokenInterceptor()
-    with closing(client.Connection(probe.url, credentials, interceptor)) as connection:
+    interceptor = TokenInterceptor()
+    with closing(Connection(probe.url, credentials, interceptor)) as connection:
         read_error = connection.try_linearizable_read()
         try:
-            interceptor.token = connection.authenticate(user or client.DUMMY_USER)
+            interceptor.token = connection.authenticate(user or DUMMY_USER)
             etcdrpc.AuthStub(connection.client.channel).UserList(
-                etcdrpc.AuthUserListRequest(), client.CHANGE_TIMEOUT_SECONDS
+                etcdrpc.AuthUserListRequest(), CHANGE_TIMEOUT_SECONDS
             )
             login_error = ""
         except grpc.RpcError as error:
-            login_error = client.describe_rpc_error(error)
-    if client.AUTH_DISABLED_MESSAGE in login_error:
+            login_error = rpc_errors.describe_rpc_error(error)
+    if rpc_errors.AUTH_DISABLED_MESSAGE in login_error:
         return replace(probe, has_authentication=False)
-    if login_error and not client.diagnose_auth_error(login_error, client.DUMMY_USER):
+    if login_error and not rpc_errors.diagnose_auth_error(login_error, DUMMY_USER):
         return probe
-    if read_error and not client.needs_login(read_error, logged_in=False):
+    if read_error and not rpc_errors.needs_login(read_error, logged_in=False):
         return probe
     return replace(
         probe,
         has_authentication=True,
-        certificate_names_user=client.NO_USER_MESSAGE not in read_error if is_tls(probe.url) else None,
+        certificate_names_user=rpc_errors.NO_USER_MESSAGE not in read_error if is_tls(probe.url) else None,
         issues_jwt=bool(_JWT_PATTERN.fullmatch(interceptor.token)) if interceptor.token else None,
         is_user_root=not login_error if user else None,
     )

@@ -24,7 +24,7 @@ from tests.support.fakes.situations import parse_situation
 
 SENTENCE_PATTERN = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
 COMMAND_PATTERN = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
-PATHS_NOT_REWORDED = ("instance", "instance_status.py", "client.py", "pki.py")
+PATHS_NOT_REWORDED = ("instance", "instance_status.py", "client", "pki.py")
 """The files and packages whose strings are scripts, documents or etcd's own messages."""
 PARAMETERS = {"InstanceType": "t4g.small", "QuotaBackendBytes": str(4 * 1024**3)}
 

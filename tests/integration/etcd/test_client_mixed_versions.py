@@ -16,7 +16,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import key_values, port_probes
-from etcd_resize.etcd.client import Connection, EtcdClient, TokenInterceptor
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.connection import Connection, TokenInterceptor
 from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Identity, Member, User
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning import users

@@ -131,7 +131,7 @@ def test_learner_that_always_lags_is_promoted_under_heavy_writes(
     cluster: GrowingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Delay each entry for longer than an attempt waits, so that the learner never reaches a moving target."""
-    monkeypatch.setattr(client, "CATCH_UP_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr("etcd_resize.etcd.client.membership.CATCH_UP_TIMEOUT_SECONDS", 0.05)
     cluster.relay.delay_seconds = 0.3
     with write_continuously(cluster.application):
         wait_until(cluster.try_promotion, "the learner is promoted", timeout=90)

@@ -15,7 +15,8 @@ from functools import lru_cache
 from typing import Any
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
-from etcd_resize.etcd.client import EtcdClient, diagnose_auth_error
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
 from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (

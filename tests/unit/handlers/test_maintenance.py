@@ -11,7 +11,8 @@ import grpc
 import pytest
 
 from etcd_resize.errors import GaveUp, InvalidRequest, Refused, Retryable
-from etcd_resize.etcd.client import EtcdClient, call_and_translate_errors
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.rpc_errors import call_and_translate_errors
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User

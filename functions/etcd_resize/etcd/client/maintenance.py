@@ -1,0 +1,155 @@
+"""Take snapshots, compact and defragment the database, and disarm alarms."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+import grpc
+from etcd3 import etcdrpc
+
+from etcd_resize import membership_pb2 as wire
+from etcd_resize.etcd.client.connection import (
+    CHANGE_TIMEOUT_SECONDS,
+    PROBE_TIMEOUT_SECONDS,
+    Connection,
+)
+from etcd_resize.etcd.client.rpc_errors import (
+    call_and_translate_errors,
+    describe_rpc_error,
+)
+from etcd_resize.etcd.client.session import ClusterSession
+from etcd_resize.etcd.snapshot_file import verify_stream
+from etcd_resize.model.membership import (
+    CORRUPT_ALARM,
+    NOSPACE_ALARM,
+    Member,
+)
+from etcd_resize.model.records import KeyspaceSummary
+
+SNAPSHOT_TIMEOUT_SECONDS = 600.0
+KEYSPACE_SCAN_TIMEOUT_SECONDS = 60.0
+DEFRAGMENT_TIMEOUT_SECONDS = 300.0
+"""How long a member may take to defragment its database. It needs a few seconds per gigabyte."""
+_ALREADY_COMPACTED_MESSAGE = "required revision has been compacted"
+_ALARM_TYPES = {NOSPACE_ALARM: 1, CORRUPT_ALARM: 2}
+"""etcd's numeric alarm types. etcd3 does not define the one for CORRUPT."""
+
+
+class MaintenanceCalls(ClusterSession):
+    """The calls that maintain the members' databases."""
+
+    def read_revision(self, member: Member) -> int:
+        """Return the current revision of ``member``. A snapshot that is taken afterwards contains this revision."""
+        client = self._get_member_client(member)
+        status = self._call_and_log_in_if_refused(
+            f"read the status of {member.label}",
+            lambda: client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_TIMEOUT_SECONDS),
+        )
+        return int(status.header.revision)
+
+    def summarize_keyspace(self, member: Member, revision: int) -> KeyspaceSummary:
+        """Count and hash the keys of ``member`` at a revision that it has already reached.
+
+        This makes the member read its whole database.
+        """
+        connection = self._get_connection(self._get_member_url(member))
+        all_keys = etcdrpc.RangeRequest(
+            key=b"\0", range_end=b"\0", revision=revision, count_only=True, serializable=True
+        )
+        count_response = self._call_and_log_in_if_refused(
+            f"count the keys of {member.label}",
+            lambda: connection.client.kvstub.Range(all_keys, KEYSPACE_SCAN_TIMEOUT_SECONDS),
+        )
+        hash_response = self._call_and_log_in_if_refused(
+            f"hash the keys of {member.label}",
+            lambda: connection.call_rpc(
+                "Maintenance/HashKV",
+                wire.HashKVRequest(revision=revision),
+                wire.HashKVResponse,
+                KEYSPACE_SCAN_TIMEOUT_SECONDS,
+            ),
+        )
+        return KeyspaceSummary(
+            revision, count_response.count, hash_response.hash, hash_response.compact_revision
+        )
+
+    def stream_snapshot(self, source: Member) -> Iterator[bytes]:
+        """Stream a snapshot of the member ``source`` in chunks, in the format that ``etcdctl snapshot save`` writes.
+
+        The format is the database followed by its SHA-256 checksum, which is verified at the end of the stream.
+        """
+        return verify_stream(self._stream_snapshot_chunks(source))
+
+    def _stream_snapshot_chunks(self, source: Member) -> Iterator[bytes]:
+        action, client = f"take a snapshot of {source.label}", self._get_member_client(source)
+
+        def open_stream() -> tuple[Iterator[Any], Any]:
+            stream = client.maintenancestub.Snapshot(etcdrpc.SnapshotRequest(), SNAPSHOT_TIMEOUT_SECONDS)
+            return stream, next(stream, None)
+
+        stream, response = self._call_and_log_in_if_refused(action, open_stream)
+        while response is not None:
+            yield response.blob
+            response = call_and_translate_errors(action, lambda: next(stream, None), self._user)
+
+    def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision. This works under NOSPACE.
+
+        One request compacts all members, but waits only for the one that receives it. It is therefore repeated for
+        each healthy voter, which rejects it only when its own compaction has finished.
+        """
+        action = "compact the history"
+        revision = self._call_on_voter(
+            action,
+            lambda voter: voter.client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_TIMEOUT_SECONDS),
+        ).header.revision
+        request = etcdrpc.CompactionRequest(revision=revision, physical=True)
+
+        def compact_and_wait(member: Member) -> None:
+            try:
+                self._get_member_client(member).kvstub.Compact(request, DEFRAGMENT_TIMEOUT_SECONDS)
+            except grpc.RpcError as error:
+                if _ALREADY_COMPACTED_MESSAGE not in describe_rpc_error(error):
+                    raise
+
+        for member in self._healthy_voters:
+            self._call_and_log_in_if_refused(action, partial(compact_and_wait, member))
+        return int(revision)
+
+    def defragment(self, member: Member) -> None:
+        """Defragment the database of ``member``. The member does not respond until the defragmentation has finished.
+
+        The call does not affect the other members.
+        """
+        request, client = etcdrpc.DefragmentRequest(), self._get_member_client(member)
+        self._call_and_log_in_if_refused(
+            f"defragment {member.label}",
+            lambda: client.maintenancestub.Defragment(request, DEFRAGMENT_TIMEOUT_SECONDS),
+        )
+
+    def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
+        """Disarm every alarm of this kind, including alarms of members that have left.
+
+        etcd disarms one alarm at a time, identified by the ID of the member that raised it.
+        """
+        kind = _ALARM_TYPES[alarm]
+
+        def disarm_all(voter: Connection) -> None:
+            call, request = voter.client.maintenancestub.Alarm, etcdrpc.AlarmRequest
+            for active_alarm in call(request(action=request.GET, alarm=kind), CHANGE_TIMEOUT_SECONDS).alarms:
+                deactivation = request(action=request.DEACTIVATE, memberID=active_alarm.memberID, alarm=kind)
+                call(deactivation, CHANGE_TIMEOUT_SECONDS)
+
+        self._call_on_voter(f"disarm the alarm {alarm}", disarm_all)
+
+    def disarm_nospace_of_member(self, member_id: int) -> None:
+        """Disarm the NOSPACE alarm that one member has raised, and no other alarm."""
+        request = etcdrpc.AlarmRequest(
+            action=etcdrpc.AlarmRequest.DEACTIVATE, memberID=member_id, alarm=_ALARM_TYPES[NOSPACE_ALARM]
+        )
+        self._call_on_voter(
+            f"disarm the alarm {NOSPACE_ALARM}",
+            lambda voter: voter.client.maintenancestub.Alarm(request, CHANGE_TIMEOUT_SECONDS),
+        )
