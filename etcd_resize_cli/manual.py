@@ -1,7 +1,7 @@
 """Find the pages of the manual, and format them for the terminal.
 
-The wheel contains the pages under the same paths as the repository. A page that an earlier release names, and that
-has moved since, is a forwarding file: the first link under each of its headings leads to the new place.
+The wheel contains the pages under the same paths as the repository. The stacks of earlier releases still print the
+paths of their own time, so ``help`` accepts those, too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from pathlib import Path, PurePosixPath
 from etcd_resize_cli.errors import CommandError
 
 PAGE_GLOBS = ("docs/**/*.md", "examples/README.md", "README.md", "CHANGELOG.md", "SECURITY.md")
-FORWARDING_TITLE = "# This page has moved"
 COMMANDS_PAGE = "docs/reference/commands.md"
 INDEX_TOPICS = {
     "docs/README.md": "manual",
@@ -24,6 +23,21 @@ INDEX_TOPICS = {
     "SECURITY.md": "security-policy",
 }
 """The topics of the pages whose file names are not unique."""
+MOVED_LINKS = {
+    "docs/lost-quorum.md": "docs/incidents/manual-repair.md",
+    "docs/lost-region.md": "docs/guides/snapshots.md#copy-snapshots-to-another-region",
+    "docs/operations.md": "docs/incidents/README.md",
+    "docs/operations.md#clients-after-a-restore-or-repair": "docs/incidents/after-recovery.md",
+    "docs/operations.md#database-full-nospace": "docs/incidents/database-full.md",
+    "docs/operations.md#disk-full": "docs/incidents/disk-full.md",
+    "docs/operations.md#snapshot-check-fails": "docs/incidents/failed-snapshot.md#snapshot-check-fails",
+    "docs/patroni.md#restore-a-snapshot": "docs/incidents/patroni-recovery.md",
+    "docs/patroni.md#the-safe-order": "docs/incidents/patroni-recovery.md#the-safe-order",
+}
+"""The current place of the text to which a message of an earlier release refers.
+
+A page that has only moved to another folder needs no entry, because it is found by its file name.
+"""
 GROUP_TITLES = {
     "docs/incidents": "Incidents",
     "docs/guides": "Guides",
@@ -43,20 +57,18 @@ class Manual:
 
     def __init__(self, pages: Mapping[str, str]) -> None:
         self.pages = pages
-        self.topics = {
-            get_topic(path): path for path, text in pages.items() if not text.startswith(FORWARDING_TITLE)
-        }
+        self.topics = {get_topic(path): path for path in pages}
 
     def resolve_topic(self, topic: str) -> tuple[str, str]:
         """Return the path and the anchor for a topic, a subcommand, or a path that a message has printed.
 
         Raise CommandError if there is no such page.
         """
-        name, _, anchor = topic.strip("()., ").partition("#")
+        name, anchor = _follow_moved_link(topic.strip("()., "))
         stem = get_topic(name)
-        for path in (name, self.topics.get(stem, ""), f"docs/{stem}.md"):
+        for path in (name, self.topics.get(stem, "")):
             if path in self.pages:
-                return self._follow_forwarding(path, anchor)
+                return path, anchor
         if extract_section(self.pages[COMMANDS_PAGE], name):
             return COMMANDS_PAGE, name
         similar = " or ".join(get_close_matches(stem, self.topics))
@@ -86,11 +98,6 @@ class Manual:
             for topic, path in self.topics.items():
                 if GROUP_TITLES.get(posixpath.dirname(path), "Other") == group:
                     yield f"  {topic:{width}}  {self.pages[path].splitlines()[0].lstrip('# ')}"
-
-    def _follow_forwarding(self, path: str, anchor: str) -> tuple[str, str]:
-        text = self.pages[path]
-        link = _LINK_PATTERN.search(extract_section(text, anchor) or text)
-        return _resolve_link(path, link) if link and text.startswith(FORWARDING_TITLE) else (path, anchor)
 
 
 def load_manual() -> Manual:
@@ -124,6 +131,13 @@ def format_reading_hints(message: str) -> list[str]:
         for path in paths
         if f"etcd-resize help {path}" not in message
     ]
+
+
+def _follow_moved_link(link: str) -> tuple[str, str]:
+    """Return the current path and anchor of a link. A section without an entry has moved together with its page."""
+    path, _, anchor = link.partition("#")
+    new_path, _, new_anchor = MOVED_LINKS.get(link, MOVED_LINKS.get(path, path)).partition("#")
+    return new_path, new_anchor if link in MOVED_LINKS else anchor
 
 
 def _resolve_link(page: str, link: re.Match[str]) -> tuple[str, str]:

@@ -8,7 +8,7 @@ import pytest
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import FORWARDING_TITLE, extract_section, load_manual
+from etcd_resize_cli.manual import extract_section, load_manual
 from etcd_resize_cli.subcommands import status as status_command
 from tests.support.checkout.doc_pages import read_command_blocks
 
@@ -21,6 +21,11 @@ from tests.support.checkout.doc_pages import read_command_blocks
         (PAGE_COMMAND, "# Lost quorum"),
         (SECTION_COMMAND, "## Renewal"),
         ("etcd-resize help docs/lost-quorum.md", "# Repair by hand"),
+        ("etcd-resize help docs/lost-quorum.md#log-in-to-an-instance", "## Log in to an instance"),
+        (
+            "etcd-resize help docs/tls.md#change-the-certificate-authority",
+            "## Change the certificate authority",
+        ),
         ("etcd-resize help docs/patroni.md#the-safe-order", "## The safe order"),
         ("etcd-resize help docs/operations.md#disk-full.", "# Disk full"),
         ("etcd-resize help tls#section-of-a-later-release", "# TLS"),
@@ -40,9 +45,7 @@ def test_list_has_a_topic_for_each_page_and_each_printed_link_is_a_topic(
 ) -> None:
     assert main(LIST_COMMAND.split()[1:]) == 0
     manual, topics = load_manual(), re.findall(r"(?m)^  (\S+)", capsys.readouterr().out)
-    assert {manual.resolve_topic(topic)[0] for topic in topics} == {
-        path for path, text in manual.pages.items() if not text.startswith(FORWARDING_TITLE)
-    }
+    assert {manual.resolve_topic(topic)[0] for topic in topics} == set(manual.pages)
     links = {
         link for topic in topics for link in re.findall(r"\]\(help (\S+?)\)", manual.format_topic(topic))
     }

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.manual import FORWARDING_TITLE, load_manual
+from etcd_resize_cli.manual import MOVED_LINKS, load_manual
 from playground.host.tools import ROOT
 from scripts.interface import files
 from tests.support.checkout import doc_pages
@@ -22,8 +22,6 @@ CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n.*?^ *```", re.DOTALL | re.MULTILIN
 MARKDOWN_LINK_PATTERN = re.compile(r"\]\(([^)#:\s]*)(?:#([^)]+))?\)")
 DOC_PATH_PATTERN = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 MANUAL = load_manual()
-FORWARDING_PAGES = {path for path, text in MANUAL.pages.items() if text.startswith(FORWARDING_TITLE)}
-RENAMED_ANCHORS = {"restore-a-snapshot": "patroni-after-a-restore-or-repair"}
 
 
 def list_heading_anchors(page: Path) -> set[str]:
@@ -58,11 +56,11 @@ def test_each_link_of_a_page_leads_to_a_section() -> None:
 
 def test_each_link_in_a_message_or_a_template_leads_to_a_section() -> None:
     sources = [*ROOT.glob("*.yaml"), *ROOT.glob("functions/**/*.py"), *ROOT.glob("etcd_resize_cli/**/*.py")]
+    sources.remove(ROOT / "etcd_resize_cli/manual.py")  # It lists the links of earlier releases.
     links = {
         link for source in sources for link in DOC_PATH_PATTERN.findall(source.read_text(encoding="utf-8"))
     }
     assert len(links) > 8
-    assert {path for path, _ in links} & FORWARDING_PAGES == set()
     assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
 
 
@@ -93,14 +91,7 @@ def list_printed_links(archive: Path) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
-def test_each_link_that_an_earlier_release_prints_leads_to_a_section(archive: Path) -> None:
-    assert [
-        link for link in list_printed_links(archive) if not is_valid_link_target(ROOT / link[0], link[1])
-    ] == []
-
-
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
-def test_help_finds_each_page_that_an_earlier_release_names_even_in_a_comment(archive: Path) -> None:
+def test_help_finds_each_section_that_an_earlier_release_names_even_in_a_comment(archive: Path) -> None:
     sources = [
         text
         for path, text in files.read_archive_files(archive).items()
@@ -110,26 +101,21 @@ def test_help_finds_each_page_that_an_earlier_release_names_even_in_a_comment(ar
     links |= {link for link in list_printed_links(archive) if link[0].endswith(".md")}
     assert links
     for path, anchor in links:
-        new_path, new_anchor = MANUAL.resolve_topic(f"{path}#{anchor}")
-        assert new_path not in FORWARDING_PAGES
-        assert is_valid_link_target(ROOT / new_path, new_anchor)
-        assert is_valid_link_target(ROOT / new_path, RENAMED_ANCHORS.get(anchor, anchor)), (path, anchor)
+        link = f"{path}#{anchor}" if anchor else path
+        new_path, new_anchor = MANUAL.resolve_topic(link)
+        assert is_valid_link_target(ROOT / new_path, new_anchor), f"add {link} to MOVED_LINKS"
+        assert new_anchor == anchor or link in MOVED_LINKS
 
 
-def test_forwarding_files_exist_only_for_printed_paths() -> None:
-    printed = {path for archive in files.list_release_archives() for path, _ in list_printed_links(archive)}
-    assert FORWARDING_PAGES
-    assert FORWARDING_PAGES - printed == set()
+def test_each_moved_link_is_one_that_a_release_prints() -> None:
+    printed = {link for archive in files.list_release_archives() for link in list_printed_links(archive)}
+    assert MOVED_LINKS.keys() - {f"{path}#{anchor}" if anchor else path for path, anchor in printed} == set()
 
 
-def test_index_links_to_each_page_and_no_page_links_to_a_forwarding_file() -> None:
-    targets = {
-        page: {posixpath.normpath(f"{page}/../{target}") for target, _ in MARKDOWN_LINK_PATTERN.findall(text)}
-        for page, text in MANUAL.pages.items()
-    }
-    pages = {page for page in MANUAL.pages if page.startswith("docs/")} - FORWARDING_PAGES
-    assert pages - targets["docs/README.md"] == {"docs/README.md"}
-    assert [page for page, linked in targets.items() if linked & FORWARDING_PAGES] == []
+def test_index_links_to_each_page() -> None:
+    targets = MARKDOWN_LINK_PATTERN.findall(MANUAL.pages["docs/README.md"])
+    linked = {posixpath.normpath(f"docs/{target}") for target, _ in targets}
+    assert {page for page in MANUAL.pages if page.startswith("docs/")} - linked == {"docs/README.md"}
 
 
 def test_network_diagram_shows_the_ports_that_the_template_opens() -> None:
