@@ -169,7 +169,7 @@ errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's e
 	@$(PY) -m scripts.pages.errors
 
 .PHONY: patroni-steps
-patroni-steps: .venv/stamp ## generate the steps in docs/incidents/patroni-recovery.md from the command's text
+patroni-steps: .venv/stamp ## generate the steps in docs/incidents/patroni-recovery.md and safe-order.md from the command's text
 	@$(PY) -m scripts.pages.patroni_steps
 
 .PHONY: permissions
@@ -265,7 +265,7 @@ build: .tools/sam/stamp ## build the functions and layers for sam deploy, and in
 	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
 	@output=$$($(SAM) build --build-dir $(BUILD_DIR) 2>&1) || { echo "$$output"; exit 1; }
 	@$(PREPACK) $(BUILD_DIR)/template.yaml
-	@echo "build: ready. Create or update the cluster with sam deploy, as README.md says."
+	@echo "build: ready. Create or update the cluster with sam deploy, as docs/guides/deployment-tools.md says."
 
 .PHONY: release
 release: .venv/stamp ## write the release files into build; they create a cluster without this repository

@@ -24,6 +24,7 @@ INDEX_TOPICS = {
 }
 """The topics of the pages whose file names are not unique."""
 MOVED_LINKS = {
+    "docs/incidents/patroni-recovery.md#the-safe-order": "docs/incidents/safe-order.md",
     "docs/lost-quorum.md": "docs/incidents/manual-repair.md",
     "docs/lost-region.md": "docs/guides/snapshots.md#copy-snapshots-to-another-region",
     "docs/operations.md": "docs/incidents/README.md",
@@ -32,7 +33,7 @@ MOVED_LINKS = {
     "docs/operations.md#disk-full": "docs/incidents/disk-full.md",
     "docs/operations.md#snapshot-check-fails": "docs/incidents/failed-snapshot.md#snapshot-check-fails",
     "docs/patroni.md#restore-a-snapshot": "docs/incidents/patroni-recovery.md",
-    "docs/patroni.md#the-safe-order": "docs/incidents/patroni-recovery.md#the-safe-order",
+    "docs/patroni.md#the-safe-order": "docs/incidents/safe-order.md",
 }
 """The current place of the text to which a message of an earlier release refers.
 

@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 PATRONI_PAGE = "docs/incidents/patroni-recovery.md"
-SAFE_ORDER_PAGE = "docs/incidents/patroni-recovery.md#the-safe-order"
+SAFE_ORDER_PAGE = "docs/incidents/safe-order.md"
 EVIDENCE_PAGE = "docs/incidents/patroni-recovery.md#missing-or-conflicting-evidence"
 _CLUSTER_PLACEHOLDER = "<cluster>"
 _CITUS_PREFIX_PARTS = 3

@@ -29,7 +29,7 @@ DOCUMENTATION_LINKS = {
     "ExistingTlsBucketKey": "../guides/existing-cluster.md#with-tls",
     "HealAfterMinutes": "../guides/replacing.md#replace-dead-members-automatically",
     "Members": "../guides/replacing.md",
-    "RefreshDays": "../guides/replacing.md#replace-members-automatically",
+    "RefreshDays": "../guides/replacing.md#patch-the-operating-system",
     "RestoreLeases": "../incidents/after-recovery.md#leases",
     "RestoreFrom": "../guides/snapshots.md#a-new-stack-from-a-snapshot",
     "SnapshotCopyBucket": "../guides/snapshots.md#copy-snapshots-to-another-region",

@@ -26,7 +26,7 @@ from tests.support.checkout.doc_pages import read_command_blocks
             "etcd-resize help docs/tls.md#change-the-certificate-authority",
             "## Change the certificate authority",
         ),
-        ("etcd-resize help docs/patroni.md#the-safe-order", "## The safe order"),
+        ("etcd-resize help docs/patroni.md#the-safe-order", "# Patroni without a pause: the safe order"),
         ("etcd-resize help docs/operations.md#disk-full.", "# Disk full"),
         ("etcd-resize help tls#section-of-a-later-release", "# TLS"),
         ("etcd-resize help repair", "## repair"),

@@ -9,7 +9,7 @@ import pytest
 
 from playground.host.tools import ROOT
 
-SUPPORTING_PAGES = {"README", "after-recovery", "patroni-recovery", "manual-repair"}
+SUPPORTING_PAGES = {"README", "after-recovery", "patroni-recovery", "safe-order", "manual-repair"}
 """The index, and the procedures to which several incidents lead."""
 INCIDENT_PAGES = [
     page for page in sorted(ROOT.glob("docs/incidents/*.md")) if page.stem not in SUPPORTING_PAGES

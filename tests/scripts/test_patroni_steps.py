@@ -5,6 +5,6 @@ from __future__ import annotations
 from scripts.pages import patroni_steps
 
 
-def test_page_is_up_to_date() -> None:
-    page = patroni_steps.PAGE_FILE.read_text(encoding="utf-8")
-    assert page == patroni_steps.render_page(), "run make patroni-steps"
+def test_pages_are_up_to_date() -> None:
+    for file, text in patroni_steps.render_pages().items():
+        assert file.read_text(encoding="utf-8") == text, "run make patroni-steps"

@@ -28,7 +28,7 @@ OLD_IMAGE, NEWER_IMAGE = (
 
 PAGE = read_command_blocks("docs/guides/replacing.md")
 (ENABLE_REFRESH_COMMANDS,), (PIN_IMAGE_COMMANDS,) = (
-    PAGE["Replace members automatically"],
+    PAGE["Patch the operating system"],
     PAGE["Stay on an image"],
 )
 

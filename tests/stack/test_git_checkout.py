@@ -25,19 +25,15 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 NewWorld = Callable[[Playground, str], World]
 
 PAGE = read_command_blocks("README.md")
-_, BUILD_AND_DEPLOY_COMMANDS = PAGE["Create a cluster in your AWS account"]
-(SAMCONFIG_LINES,) = read_code_samples("README.md", "toml")
-((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")[
-    "Install sam with make"
-]
+TOOLS_PAGE = read_command_blocks("docs/guides/deployment-tools.md")
+(BUILD_AND_DEPLOY_COMMANDS,) = TOOLS_PAGE["sam"]
+(SAMCONFIG_LINES,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
+((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = TOOLS_PAGE["Install sam with make"]
 (((BUILD_EXAMPLE_COMMAND, *_),)) = read_command_blocks("examples/README.md")["Without TLS"]
 (RESIZE_COMMANDS,), (DELETE_COMMANDS,) = PAGE["Resize the cluster"], PAGE["Delete the cluster"]
 HEALTH_COMMANDS, CONNECT_COMMANDS = PAGE["Check the cluster"]
-RESIZING_PAGE = read_command_blocks("docs/guides/resizing.md")
-(PREVIEW_COMMANDS,), (STACK_OPTIONS_COMMANDS,) = (
-    RESIZING_PAGE["Preview a change"],
-    RESIZING_PAGE["Tags and other stack options"],
-)
+(PREVIEW_COMMANDS,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
+(STACK_OPTIONS_COMMANDS,) = TOOLS_PAGE["Tags and other stack options"]
 REDEPLOY_COMMANDS = read_commands_inline("docs/reference/parameters.md", "sam deploy --parameter-overrides")
 CLI_RESIZE_COMMANDS = read_commands_inline("README.md", "etcd-resize resize")
 STACK_NAME = "etcd"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -24,10 +25,10 @@ from tests.support.stacks.permissions import read_denials, sign_in_as_operator
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-(INSTALL_FROM_GIT_COMMAND, ROLE_COMMAND, DEPLOY_COMMAND), _ = read_command_blocks("README.md")[
+((INSTALL_FROM_CLONE_COMMAND, ROLE_COMMAND, DEPLOY_COMMAND),) = read_command_blocks("README.md")[
     "Create a cluster in your AWS account"
 ]
-(INSTALL_WHEEL_COMMAND,) = read_commands_inline("README.md", "pip install")
+(INSTALL_WHEEL_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "pip install")
 (VERSION_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
 (RESIZE_COMMAND,) = read_commands_inline("README.md", "etcd-resize resize")
 
@@ -78,12 +79,9 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> UserComputer:
-    """Return a computer on which the release is installed as the README describes."""
+    """Return a computer on which the release is installed as the manual describes."""
     user_computer = UserComputer(tmp_path_factory.mktemp("computer"))
-    (wheel,) = published.glob("*.whl")
-    wheel_path = f"./{wheel.name}"
-    assert wheel_path in INSTALL_WHEEL_COMMAND
-    user_computer.run(INSTALL_WHEEL_COMMAND.replace(wheel_path, str(wheel)))
+    user_computer.run(f"cd {shlex.quote(str(published))}; {INSTALL_WHEEL_COMMAND}")
     return user_computer
 
 
@@ -103,7 +101,7 @@ def test_repository_and_release_install_the_same_files(
     }
     computer.run("etcd-resize user-data")  # This runs the functions' code without their packages.
     other, origin = UserComputer(tmp_path / "other"), OriginRepository(tmp_path / "origin")
-    other.run(INSTALL_FROM_GIT_COMMAND.replace("<URL>", f"file://{origin.folder}"))
+    other.run(f"git clone {shlex.quote(str(origin.folder))} clone; cd clone; {INSTALL_FROM_CLONE_COMMAND}")
     assert (
         other.run(VERSION_COMMAND)
         == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"

@@ -272,7 +272,7 @@ def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: 
     cluster.kill_and_restart_leader()
     patroni.wait_for_renewal()
     patroni.assert_still_writing()
-    patroni.tear_down()  # docs/incidents/patroni-recovery.md describes the safe order for a restore.
+    patroni.tear_down()  # docs/incidents/safe-order.md describes the safe order for a restore.
     cluster.restore_snapshot()
 
 

@@ -100,4 +100,4 @@ def test_summary_of_release_0_6_requires_the_order_and_leaves_the_rest_unknown(d
 def test_data_that_was_not_read_may_have_patroni_and_users(describe: Describe) -> None:
     logins, patroni = describe(None)
     assert logins.startswith("If etcd has users")
-    assert "docs/incidents/patroni-recovery.md#the-safe-order is required" in patroni
+    assert "docs/incidents/safe-order.md is required" in patroni
