@@ -32,12 +32,12 @@ Release 0.4 and earlier:
 - ``resources.settings.markers`` and ``planning.replacement`` derive the replacement markers, which were not stored.
 - ``instance.agent`` tolerates a negative exit count, and ``instance.instance_files`` ignores ineffective options.
 - ``planning.recovery.plans`` refuses to recover instances that have no command to stop etcd.
-- ``etcd.proxy_client`` omits the argument ``alarm``, which the old proxy function does not know.
+- ``etcd.proxy_operations`` omits the argument ``alarm``, which the old proxy function does not know.
 
 Release 0.5 and earlier:
 
 - ``cloudformation.request`` does not store ``RestoreLeases`` while it has its default value.
-- ``etcd.proxy_client`` omits the argument ``drain``, and ``handlers.etcd_proxy`` also returns each error as text.
+- ``etcd.proxy_operations`` omits the argument ``drain``, and ``handlers.etcd_proxy`` also returns each error as text.
 - ``engine.executor`` does not drain old instances, and ``recovery.preparation`` does not ask them for their data.
 - ``maintenance.report`` also lists the problems as sentences, and ``model.plan`` keeps the format of the logged plan,
   because the old command parses both.

@@ -7,7 +7,8 @@ import logging
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Unanswered
-from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Member
 

@@ -1,7 +1,7 @@
 """Read, measure and write the keys of clients. This runs in the proxy function.
 
 The requests are small and sequential, so that the cluster's other clients are not delayed. The functions take and
-return JSON values, with keys in base64. No value is logged or appears in an error.
+return keys in base64. No value is logged or appears in an error.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES
 from etcd_resize.model.key_values import (
+    EncodedKeyPage,
     GuardedWrite,
     RejectedWrites,
     decode_key,
@@ -72,10 +73,10 @@ class EtcdKeyStore:
         ).kvs
 
 
-def read_key_page(etcd: EtcdClient, start: str, end: str) -> dict[str, Any]:
+def read_key_page(etcd: EtcdClient, start: str, end: str) -> EncodedKeyPage:
     """Read the first keys of a range, each with the checksum of its value, its revision and its lease.
 
-    The range includes ``start`` and excludes ``end``. ``KeyPage`` describes the result.
+    The range includes ``start`` and excludes ``end``.
     """
     rows = list[tuple[str, str, int, int]]()
     next_key, limit, key_bytes, value_bytes, revision = decode_key(start), FIRST_RANGE_KEYS, 0, 0, 0
@@ -94,7 +95,7 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> dict[str, Any]:
         next_key = response.kvs[-1].key + b"\0" if response.more else b""
         limit = max(1, min(MAX_RANGE_KEYS, 4 * len(response.kvs), RANGE_BYTES // largest))
         revision = response.header.revision
-    return {"keys": rows, "next_key": encode_key(next_key), "revision": revision}
+    return EncodedKeyPage(rows, encode_key(next_key), revision)
 
 
 def measure_live_data(etcd: EtcdClient) -> LiveData:

@@ -6,12 +6,12 @@ requested twice: if its response is lost, the caller reads the cluster again.
 
 from __future__ import annotations
 
-from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
 from etcd_resize.model.load import LiveData
@@ -26,14 +26,11 @@ from etcd_resize.model.membership import (
     Member,
     User,
 )
+from etcd_resize.model.operation import ResponseT
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.serialization import from_dict, to_arguments
 
-REQUEST_TIMEOUT_SECONDS = 40.0
-"""How long the proxy function may take to respond. Only a snapshot and a defragmentation take longer."""
-SNAPSHOT_TIMEOUT_SECONDS = 660.0
-DEFRAGMENT_TIMEOUT_SECONDS = 330.0
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to retry while the proxy function is busy. A new AWS account runs only ten functions at a time."""
 BUSY_RETRY_INTERVAL_SECONDS = 0.3
@@ -74,7 +71,7 @@ class ProxyClient:
         ``credentials`` are for TLS, and ``user`` is the etcd user to log in as. ``reload_user`` reads the user
         again, because the password may change while the gateway is in use.
         """
-        return Gateway(self, endpoints, {"credentials": credentials, "user": user}, reload_user)
+        return Gateway(self, operations.EtcdAccess(tuple(endpoints), credentials, user), reload_user)
 
     def get_instance_statuses(self, identities: Iterable[Identity]) -> dict[Identity, InstanceStatus]:
         """Ask the agent on each member's instance for its status, and return the statuses by member.
@@ -82,17 +79,16 @@ class ProxyClient:
         An instance that does not respond has the state ``UNREACHABLE``.
         """
         targets = tuple(identities)
-        return _parse_statuses(
-            targets, unwrap_response(self.send_request("ask", {"identities": targets})) if targets else ()
-        )
+        statuses = self._call(operations.ReadStatuses(targets)) if targets else []
+        return dict(zip(targets, statuses, strict=True))
 
     def send_command(self, identity: Identity, text: str) -> None:
         """Send a command to the agent of an instance. With TLS, ``Stack.sign_agent_command`` must have signed it."""
-        unwrap_response(self.send_request("order", {"identity": identity, "text": text}, changes=True))
+        self._call(operations.SendCommand(identity, text))
 
     def request_challenge(self, identity: Identity) -> str:
         """Return a single-use challenge from the agent of an instance, or an empty string if it knows no signatures."""
-        return str(unwrap_response(self.send_request("challenge", {"identity": identity})))
+        return self._call(operations.RequestChallenge(identity))
 
     def upload_log(self, identity: Identity, url: str, hours: int, credentials: Credentials | None) -> None:
         """Make an instance upload etcd's log of the last ``hours`` to a presigned URL, and wait until it has.
@@ -100,38 +96,39 @@ class ProxyClient:
         The object is gzipped text. With TLS, ``credentials`` are those of the functions, whose key signs the command.
         Raises Refused if the agent is too old for this command, and Retryable if the upload fails.
         """
-        arguments = {"identity": identity, "url": url, "hours": hours, "credentials": credentials}
-        unwrap_response(self.send_request("upload_log", arguments, changes=True))
+        self._call(operations.UploadLog(identity, url, hours, credentials))
 
     def check_urls_reachable(self, urls: Iterable[str]) -> None:
         """Raise Refused if new instances cannot reach these URLs. The error says what the subnets need."""
-        unwrap_response(self.send_request("reach", {"urls": [*urls]}))
+        self._call(operations.CheckUrlsReachable([*urls]))
 
     def can_resolve(self, name: str) -> bool:
         """Return whether a DNS name resolves in the VPC."""
-        return bool(unwrap_response(self.send_request("resolves", {"name": name})))
+        return self._call(operations.CanResolve(name))
+
+    def _call(self, request: operations.InstanceOperation[ResponseT]) -> ResponseT:
+        return _unwrap_response(request, self.send_request(request))
 
     def send_request(
         self,
-        operation: str,
-        arguments: Mapping[str, Any],
-        extra_fields: Mapping[str, Any] | None = None,
-        *,
-        seconds: float = REQUEST_TIMEOUT_SECONDS,
-        changes: bool = False,
+        request: operations.ProxyOperation[Any],
+        access: operations.EtcdAccess | None = None,
+        removed_members: Mapping[str, int] | None = None,
+        instances: Sequence[Identity] | None = None,
     ) -> Mapping[str, Any]:
-        """Invoke the proxy function, and return its raw response.
+        """Invoke the proxy function, and return its raw response. ``ProxyEvent`` describes the optional arguments.
 
-        The request is retried while the function is unreachable. A change (``changes``) gets a deadline, and is not
-        retried after a lost response. ``seconds`` is the timeout for each invocation.
+        The request is retried while the function is unreachable. A change gets a deadline, and is not retried after
+        a lost response.
         """
-        started_at = self.clock.monotonic()
-        event = {"do": operation, "told": arguments, **(extra_fields or {})}
-        if changes:
-            event["not_after"] = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS
+        started_at, changes = self.clock.monotonic(), request.changes
+        deadline = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS if changes else None
+        event = operations.ProxyEvent(
+            request.wire_name, to_arguments(request), access, removed_members, deadline, instances
+        )
         while True:
             try:
-                response = self.invoke(event, seconds)
+                response = self.invoke(to_arguments(event), request.timeout)
             except Unreached as error:
                 may_have_run = changes and isinstance(error, Unanswered)
                 retry_timeout = CHANGE_START_TIMEOUT_SECONDS if changes else BUSY_TIMEOUT_SECONDS
@@ -143,24 +140,15 @@ class ProxyClient:
                 return response
 
 
-def unwrap_response(response: Mapping[str, Any]) -> Any:
+def _unwrap_response(request: operations.ProxyOperation[ResponseT], response: Mapping[str, Any]) -> ResponseT:
     """Return the result in a response of the proxy function, or raise the error that the response contains."""
     if (text := response.get("refused", response.get("retry"))) is None:
-        return response["answer"]
+        return request.deserialize_response(response["answer"])
     error_type = Retryable if "retry" in response else LockedOut if response.get("locked_out") else Refused
     problem = from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
     if "required_index" in response:
         raise LearnerBehind(problem.text, problem.remedy, response["required_index"])
     raise error_type.from_problem(problem)
-
-
-def _parse_statuses(
-    identities: Sequence[Identity], responses: Iterable[Any]
-) -> dict[Identity, InstanceStatus]:
-    return {
-        identity: from_dict(InstanceStatus, status)
-        for identity, status in zip(identities, responses, strict=True)
-    }
 
 
 class Gateway:
@@ -170,14 +158,9 @@ class Gateway:
     """
 
     def __init__(
-        self,
-        proxy: ProxyClient,
-        endpoints: Sequence[str],
-        access: Mapping[str, Any],
-        reload_user: Callable[[], User | None],
+        self, proxy: ProxyClient, access: operations.EtcdAccess, reload_user: Callable[[], User | None]
     ) -> None:
-        self._proxy, self._endpoints, self._access = proxy, tuple(endpoints), access
-        self._reload_user = reload_user
+        self._proxy, self._access, self._reload_user = proxy, access, reload_user
         self._removed_members: Mapping[str, int] = {}
         self._required_index_by_learner: dict[int, int] = {}
         """The Raft index that each learner must apply before its promotion, by member ID."""
@@ -189,13 +172,9 @@ class Gateway:
 
         Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        return self._parse_view_and_remember_client_urls(
-            self._call_operation_and_retry_with_new_password("view")
-        )
+        return self._remember_client_urls(self._call(operations.ReadView()))
 
-    def _parse_view_and_remember_client_urls(self, data: Any) -> ClusterView:
-        """Deserialize a cluster view, and remember the client URLs of its members."""
-        view: ClusterView = from_dict(ClusterView, data)
+    def _remember_client_urls(self, view: ClusterView) -> ClusterView:
         self._last_client_urls = tuple(url for member in view.members for url in member.client_urls)
         return view
 
@@ -209,8 +188,8 @@ class Gateway:
         targets = tuple(identities)
         if not targets:
             return self.view(), {}
-        view, statuses = self._call_operation_and_retry_with_new_password("look", identities=targets)
-        return self._parse_view_and_remember_client_urls(view), _parse_statuses(targets, statuses)
+        view, statuses = self._call(operations.ReadViewAndStatuses(targets))
+        return self._remember_client_urls(view), dict(zip(targets, statuses, strict=True))
 
     def examine(self, cluster_id: int, key: str, value: str) -> ClusterExamination:
         """Observe the cluster, and measure how long a test write of ``key`` takes through each healthy voter.
@@ -226,84 +205,71 @@ class Gateway:
 
         There are no statuses if the proxy function belongs to release 0.6, as it can during a rollback.
         """
-        # That release would reject an unknown argument, but it ignores an unknown field of the event.
-        response = self._call_operation_and_retry_with_new_password(
-            "examine", extra_fields={"instances": identities}, cluster_id=cluster_id, key=key, value=value
-        )
-        statuses = _parse_statuses(identities, response["statuses"]) if "statuses" in response else {}
-        return from_dict(ClusterExamination, response), statuses
+        examination = self._call(operations.Examine(cluster_id, key, value), identities)
+        statuses = examination.statuses
+        return examination, {} if statuses is None else dict(zip(identities, statuses, strict=True))
 
     def fetch_activity(self, urls: Sequence[str]) -> list[MemberActivity]:
         """Return the request counters of the members at these client URLs. Reading them does not change them."""
-        return [from_dict(MemberActivity, data) for data in self._send_operation("activity", urls=urls)]
+        return self._call(operations.FetchActivity(urls))
 
     def fetch_metrics(self) -> dict[str, MemberMetrics]:
         """Return the metrics of each endpoint that serves them, by URL. This needs neither a login nor a quorum."""
-        return {url: from_dict(MemberMetrics, data) for url, data in self._send_operation("metrics").items()}
+        return self._call(operations.FetchMetrics())
 
     def probe_ports(
         self, client_urls: Sequence[str], peer_urls: Sequence[str], peer_credentials: Credentials | None
     ) -> PortProbes:
         """Find out how the members at these URLs are configured. This works even if etcd rejects the login."""
-        response = self._send_operation(
-            "probe_ports", client_urls=client_urls, peer_urls=peer_urls, peer_credentials=peer_credentials
-        )
-        return from_dict(PortProbes, response)
+        return self._call(operations.ProbePorts(client_urls, peer_urls, peer_credentials))
 
     def authorize(self) -> None:
         """Raise Refused if etcd requires authentication, and the Lambda functions' user lacks the root role."""
-        self._call_mutating_operation("authorize")
+        self._call(operations.Authorize())
 
     def auth(self, *calls: tuple[str, Mapping[str, Any]], changes: bool = True) -> list[Mapping[str, Any]]:
         """Call methods of etcd's Auth service, and return their responses. See ``EtcdClient.auth``."""
-        return list(self._call_operation_and_retry_with_new_password("auth", changes=changes, calls=calls))
+        operation = operations.CallAuthServiceOnce if changes else operations.CallAuthService
+        return [*self._call(operation(calls))]
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
         """Return the first etcd key in each range, or an empty string for a range without keys.
 
         Each range includes its start and excludes its end. All keys are in base64.
         """
-        return list(self._call_operation_and_retry_with_new_password("first_keys", ranges=[*ranges]))
+        return self._call(operations.ReadFirstKeys([*ranges]))
 
     def read_sibling_keys(self, names: Iterable[str]) -> dict[bytes, bytes]:
         """Return the keys ``<prefix>/<name>`` and their values, for each prefix that has a key for every name."""
-        values = self._call_operation_and_retry_with_new_password("read_sibling_keys", names=[*names])
-        return {b64decode(key): b64decode(value) for key, value in values.items()}
+        values = self._call(operations.ReadSiblingKeys([*names]))
+        return {decode_key(key): decode_key(value) for key, value in values.items()}
 
     def find_patroni_prefixes(self, keys: Iterable[bytes]) -> set[bytes]:
         """Return the prefixes of the Patroni clusters whose marker keys are among these keys."""
-        prefixes = self._call_operation_and_retry_with_new_password(
-            "find_patroni_prefixes", keys=[*map(encode_key, keys)]
-        )
-        return {*map(decode_key, prefixes)}
+        return {*map(decode_key, self._call(operations.FindPatroniPrefixes([*map(encode_key, keys)])))}
 
     def read_key_page(self, start: bytes, end: bytes) -> KeyPage:
         """Read the first keys of a range, without their values. The range includes its start and excludes its end."""
-        page = self._call_operation_and_retry_with_new_password(
-            "read_key_page", start=encode_key(start), end=encode_key(end)
-        )
-        keys = {decode_key(key): LiveKey(*fields) for key, *fields in page["keys"]}
-        return KeyPage(keys, decode_key(page["next_key"]), page["revision"])
+        page = self._call(operations.ReadKeyPage(encode_key(start), encode_key(end)))
+        keys = {decode_key(row[0]): LiveKey(*row[1:]) for row in page.keys}
+        return KeyPage(keys, decode_key(page.next_key), page.revision)
 
     def write_batch(self, url: str, sha256: str) -> RejectedWrites:
         """Apply the guarded writes that are stored at a presigned URL. This may be repeated after a lost response."""
-        return from_dict(RejectedWrites, self._call_mutating_operation("write_batch", url=url, sha256=sha256))
+        return self._call(operations.WriteBatch(url, sha256))
 
     def asks_for_users(self) -> bool:
         """Return whether etcd's authentication is enabled."""
-        return bool(self._call_operation_and_retry_with_new_password("asks_for_users"))
+        return self._call(operations.IsAuthEnabled())
 
     def add_learner(self, peer_url: str) -> None:
         """Add a learner with this peer URL to the cluster."""
-        self._call_mutating_operation("add_learner", peer_url=peer_url)
+        self._call(operations.AddLearner(peer_url))
 
     def promote(self, member: Member) -> None:
         """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
-        # The proxy function of release 0.7 rejects this argument, but never returns an index either.
-        index = self._required_index_by_learner.get(member.id)
-        arguments: dict[str, Any] = {"required_index": index} if index else {}
         try:
-            self._call_mutating_operation("promote", member=member, **arguments)
+            self._call(operations.Promote(member, self._required_index_by_learner.get(member.id, 0)))
         except LearnerBehind as error:
             self._required_index_by_learner[member.id] = error.required_index
             raise
@@ -318,52 +284,49 @@ class Gateway:
         others still list it, even if the response to this request is lost. All initial endpoints may belong to
         members that have left, so the members of the last view become endpoints, too.
         """
-        known_urls = dict.fromkeys((*self._endpoints, *self._last_client_urls))
-        self._endpoints = tuple(url for url in known_urls if url not in member.client_urls) or self._endpoints
-        # Release 0.5 does not know this argument.
-        drain_argument: dict[str, Any] = {"drain": drain} if drain else {}
-        self._call_mutating_operation("remove", member=member, **drain_argument)
+        known_urls = dict.fromkeys((*self._access.endpoints, *self._last_client_urls))
+        if endpoints := tuple(url for url in known_urls if url not in member.client_urls):
+            self._access = replace(self._access, endpoints=endpoints)
+        self._call(operations.Remove(member, drain))
 
     def drain(self, member: Member, identity: Identity) -> None:
         """Shut a member's etcd down gracefully, so that its clients move to other members.
 
         This waits until the member stops responding. Its instance then restarts etcd.
         """
-        self._call_mutating_operation("drain", member=member, drain=identity)
+        self._call(operations.Drain(member, identity))
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Transfer the leadership from ``leader`` to ``target``."""
-        self._call_mutating_operation("move_leader", leader=leader, target=target)
+        self._call(operations.MoveLeader(leader, target))
 
     def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
         """Disarm every alarm of this kind, including the alarms of members that have left."""
-        # Release 0.4 knows only NOSPACE.
-        alarm_argument: dict[str, Any] = {} if alarm == NOSPACE_ALARM else {"alarm": alarm}
-        self._call_mutating_operation("disarm", **alarm_argument)
+        self._call(operations.Disarm(alarm))
 
     def disarm_nospace_of_member(self, member_id: int) -> None:
         """Disarm the NOSPACE alarm that one member has raised, and no other alarm."""
-        self._call_mutating_operation("disarm_nospace_of_member", member_id=member_id)
+        self._call(operations.DisarmNospaceOfMember(member_id))
 
     def delete_key(self, key: str) -> None:
         """Delete one etcd key, if it exists."""
-        self._call_mutating_operation("delete_key", key=key)
+        self._call(operations.DeleteKey(key))
 
     def publish(self, key: str, text: str) -> None:
         """Write ``text`` to the etcd key ``key``, so that the members' instances can read it."""
-        self._call_mutating_operation("publish", key=key, text=text)
+        self._call(operations.Publish(key, text))
 
     def measure_live_data(self) -> LiveData:
         """Measure the current keys and values. This reads them, for up to two seconds."""
-        return from_dict(LiveData, self._call_operation_and_retry_with_new_password("measure_live_data"))
+        return self._call(operations.MeasureLiveData())
 
     def compact(self) -> int:
         """Discard all history before the current revision, and return that revision."""
-        return int(self._call_mutating_operation("compact", seconds=DEFRAGMENT_TIMEOUT_SECONDS))
+        return self._call(operations.Compact())
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of a member. The member does not respond until that has finished."""
-        self._call_mutating_operation("defragment", seconds=DEFRAGMENT_TIMEOUT_SECONDS, member=member)
+        self._call(operations.Defragment(member))
 
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
         """Stream a snapshot of ``source`` into the bucket, and return its URI.
@@ -371,50 +334,26 @@ class Gateway:
         ``begin`` is the prefix of the snapshot's name. With ``comparable``, the member also hashes its keys, so
         that the snapshot check can compare them.
         """
-        arguments = {"cluster": cluster, "begin": begin, "source": source, "comparable": comparable}
-        return str(self._call_mutating_operation("copy", seconds=SNAPSHOT_TIMEOUT_SECONDS, **arguments))
+        return self._call(operations.StoreSnapshot(cluster, begin, source, comparable))
 
-    def _call_mutating_operation(
-        self, operation: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, **arguments: Any
-    ) -> Any:
-        """Run an operation of the proxy function that may change the cluster, and return its result.
-
-        The request has a deadline, and is not retried after a lost response.
-        """
-        return self._call_operation_and_retry_with_new_password(
-            operation, seconds=seconds, changes=True, **arguments
-        )
-
-    def _call_operation_and_retry_with_new_password(self, operation: str, **arguments: Any) -> Any:
-        """Run an operation of the proxy function, and return its result.
+    def _call(
+        self, request: operations.EtcdOperation[ResponseT], instances: Sequence[Identity] | None = None
+    ) -> ResponseT:
+        """Send a request with the cluster's endpoints and credentials, and return its result.
 
         If etcd rejects the login and the password has changed, retry once with the new password.
         """
+
+        def send() -> ResponseT:
+            response = self._proxy.send_request(request, self._access, self._removed_members, instances)
+            self._removed_members = response.get("left", self._removed_members)
+            return _unwrap_response(request, response)
+
         try:
-            return self._send_operation(operation, **arguments)
+            return send()
         except LockedOut:
             user = self._reload_user()
-            if user is None or user == self._access["user"]:
+            if user is None or user == self._access.user:
                 raise
-            self._access = {**self._access, "user": user}
-            return self._send_operation(operation, **arguments)
-
-    def _send_operation(
-        self,
-        operation: str,
-        *,
-        seconds: float = REQUEST_TIMEOUT_SECONDS,
-        changes: bool = False,
-        extra_fields: Mapping[str, Any] | None = None,
-        **arguments: Any,
-    ) -> Any:
-        """Send an operation to the proxy function with the cluster's endpoints and credentials. Return its result.
-
-        The gateway also remembers the removed members that the response lists.
-        """
-        connection = {"access": {**self._access, "endpoints": self._endpoints}, "left": self._removed_members}
-        response = self._proxy.send_request(
-            operation, arguments, {**connection, **(extra_fields or {})}, seconds=seconds, changes=changes
-        )
-        self._removed_members = response.get("left", self._removed_members)
-        return unwrap_response(response)
+            self._access = replace(self._access, user=user)
+            return send()

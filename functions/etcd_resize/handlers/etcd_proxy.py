@@ -17,12 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain
-from operator import attrgetter
 from typing import Any
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
 from etcd_resize.etcd import key_values, port_probes
+from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
@@ -31,7 +31,6 @@ from etcd_resize.model import snapshot_names
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
-    ClusterExamination,
     ClusterView,
     Credentials,
     Identity,
@@ -40,9 +39,10 @@ from etcd_resize.model.membership import (
     VoterCheck,
     format_hex_id,
 )
+from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers
@@ -60,24 +60,25 @@ logger = logging.getLogger(__name__)
 
 
 def stream_snapshot_to_bucket(
-    etcd: EtcdClient, upload: SnapshotUploader, cluster: str, begin: str, source: Member, *, comparable: bool
+    etcd: EtcdClient, upload: SnapshotUploader, request: operations.StoreSnapshot
 ) -> str:
     """Stream a snapshot of the member ``source`` into the bucket, and return its URI.
 
-    The name consists of the prefix ``begin``, a revision that the snapshot contains, and the member's name. With
+    The name consists of ``name_prefix``, a revision that the snapshot contains, and the member's name. With
     ``comparable``, a summary of the contents is stored too, for which the member reads its whole database.
     """
+    source = request.source
     revision = etcd.read_revision(source)
-    name = snapshot_names.format_name(begin, revision, source.name)
+    name = snapshot_names.format_name(request.name_prefix, revision, source.name)
     chunks, contents = etcd.stream_snapshot(source), None
-    if comparable:
+    if request.comparable:
         # Start the snapshot now, so that a later compaction does not affect it.
         chunks = chain([next(chunks)], chunks)
         try:
             contents = etcd.summarize_keyspace(source, revision)
         except (Refused, Retryable) as error:
             logger.warning("%s can be restored, but not compared: %s", name, error)
-    return upload(cluster, name, chunks, source.health.version, contents)
+    return upload(request.cluster, name, chunks, source.health.version, contents)
 
 
 SLOW_READ_THRESHOLD_SECONDS = 0.05
@@ -86,7 +87,7 @@ SLOW_READ_THRESHOLD_SECONDS = 0.05
 
 def read_cluster_status_and_test_voters(
     etcd: EtcdClient, clock: Clock, cluster_id: int, key: str, value: str
-) -> ClusterExamination:
+) -> operations.ExaminationWithStatuses:
     """Read the status of the etcd cluster, and test each serving voter by writing ``key`` through it.
 
     The result also has the members' metrics, and says whether etcd lets the Lambda functions administer the cluster.
@@ -98,7 +99,7 @@ def read_cluster_status_and_test_voters(
         # whole write.
         view = max(view, etcd.observe_cluster(), key=_get_slowest_read_seconds)
     if view.cluster_id != cluster_id:
-        return ClusterExamination(view)
+        return operations.ExaminationWithStatuses(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
     with ThreadPoolExecutor(1, thread_name_prefix="metrics") as pool:
         # A member's other client URLs are DNS names, which may lead to a different member.
@@ -112,7 +113,7 @@ def read_cluster_status_and_test_voters(
         paused = (
             patroni_keys.find_paused_clusters(store, delete_resumed=bool(key)) if view.has_quorum else None
         )
-        return ClusterExamination(
+        return operations.ExaminationWithStatuses(
             view, voter_tests, permission_problem, tuple(metrics.result().values()), paused_patroni=paused
         )
 
@@ -193,8 +194,6 @@ SHUTDOWN_TIMEOUT_SECONDS = 2.0
 """How long a drained etcd may take to begin its shutdown, and to exit after its removal."""
 POLL_INTERVAL_SECONDS = 0.05
 
-Event = Mapping[str, Any]
-
 
 @dataclass
 class EtcdProxy:
@@ -211,19 +210,19 @@ class EtcdProxy:
     can_resolve: Callable[[str], bool] = reachability.can_resolve
     probe_ports: Callable[..., PortProbes] = port_probes.probe_ports
     _etcd: EtcdClient | None = None
-    _access: Any = None
+    _access: operations.EtcdAccess | None = None
     _last_used_at: float = 0.0
     _last_view_at: float = 0.0
     _last_view: ClusterView | None = None
 
-    def handle_request(self, event: Event) -> dict[str, Any]:
+    def handle_request(self, event: Mapping[str, Any]) -> dict[str, Any]:
         """Execute the etcd or instance operation that another Lambda function requests, and return JSON data.
 
         Errors are returned as part of the response, and are not raised.
         """
         response: dict[str, Any]
         try:
-            response = {"answer": self._dispatch_operation(event)}
+            response = {"answer": _Invocation(self, from_dict(operations.ProxyEvent, event)).execute()}
         except (Refused, Retryable) as error:
             response = _serialize_error(error)
         except Exception as bug:  # noqa: BLE001 - its message may contain a secret
@@ -235,233 +234,8 @@ class EtcdProxy:
             response["left"] = self._etcd.exclude_removed_members_from_probes({})
         return to_dict({**response, "now": self.clock.time()})
 
-    def _dispatch_operation(self, event: Event) -> Any:
-        """Execute the etcd, instance or network operation that the event names, and return its result."""
-        action, arguments = event["do"], event["told"]
-        if "access" in event:
-            return self._execute_etcd_operation(self._get_etcd_client(event["access"], event["left"]), event)
-        self._check_deadline(event)
-        return self._execute_instance_operation(action, arguments)
-
-    def _execute_instance_operation(self, action: str, arguments: Event) -> Any:
-        """Execute an operation that talks to the instances or tests their network, and return its result."""
-        if action == "ask":
-            return self._get_instance_statuses(arguments["identities"])
-        if action == "order":
-            return self.agent_client.send_command(
-                from_dict(Identity, arguments["identity"]), arguments["text"]
-            )
-        if action == "challenge":
-            return self.agent_client.request_challenge(from_dict(Identity, arguments["identity"]))
-        if action == "upload_log":
-            return self._upload_log(arguments)
-        if action == "reach":
-            return self.check_urls_reachable(arguments["urls"])
-        return self.can_resolve(arguments["name"])
-
-    def _get_instance_statuses(self, identities: Iterable[Event]) -> list[InstanceStatus]:
-        parsed = [from_dict(Identity, identity) for identity in identities]
-        statuses = self.agent_client.get_statuses(parsed)
-        return [statuses[identity] for identity in parsed]
-
-    def _upload_log(self, arguments: Event) -> None:
-        """Make an instance upload etcd's log. Raises Refused if its agent is too old for that."""
-        identity, credentials = from_dict(Identity, arguments["identity"]), arguments["credentials"]
-        challenge = self.agent_client.request_challenge(identity)
-        if not challenge:
-            raise Refused(
-                f"the instance of {identity.name} was created by an earlier release, and cannot upload its log",
-                "replace this member",
-            )
-        certificate = credentials["certificate"] if credentials else ""
-        command = agent.build_log_upload_command(arguments["hours"], arguments["url"], certificate)
-        if credentials:
-            command = agent.sign_command(command, identity, challenge, _create_signer(credentials))
-        self.agent_client.send_log_upload_command(identity, command)
-
-    def _build_drain_command(self, identity: Identity, credentials: Event | None) -> str:
-        """Build the command to drain a member. With TLS, it is signed with the functions' key."""
-        if not credentials:
-            return agent.build_graceful_shutdown_command()
-        return agent.sign_command(
-            agent.build_graceful_shutdown_command(credentials["certificate"]),
-            identity,
-            self.agent_client.request_challenge(identity),
-            _create_signer(credentials),
-        )
-
-    def _read_view_and_statuses(
-        self, etcd: EtcdClient, identities: Iterable[Event]
-    ) -> tuple[ClusterView, list[InstanceStatus]]:
-        """Read the cluster view and the instance statuses concurrently, because instances respond slowly."""
-        with ThreadPoolExecutor(1, thread_name_prefix="instances") as pool:
-            statuses = pool.submit(self._get_instance_statuses, identities)
-            return self._read_and_cache_cluster_view(etcd), statuses.result()
-
-    def _examine_cluster_and_instances(
-        self, etcd: EtcdClient, arguments: Event, identities: Sequence[Event]
-    ) -> dict[str, Any]:
-        """Examine the cluster, and add the statuses of these instances, which are read at the same time."""
-
-        def read_and_time_statuses() -> tuple[list[InstanceStatus], float]:
-            started_at = self.clock.monotonic()
-            return self._get_instance_statuses(identities), self.clock.monotonic() - started_at
-
-        pool = ThreadPoolExecutor(1, thread_name_prefix="instances")
-        statuses_future = pool.submit(read_and_time_statuses)
-        # If the examination fails, its error must not wait for instances that hang.
-        pool.shutdown(wait=False)
-        examination = read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
-        statuses, seconds = statuses_future.result()
-        is_slow = (
-            seconds > SLOW_STATUS_SECONDS
-            or _get_slowest_read_seconds(examination.view) >= STARVED_DELAY_SECONDS
-        )
-        if statuses and is_slow:
-            with ThreadPoolExecutor(len(statuses), thread_name_prefix="cpu") as samplers:
-                statuses = [*samplers.map(self._add_cpu_sample, identities, statuses)]
-        return {**to_dict(examination), "statuses": statuses}
-
-    def _add_cpu_sample(self, identity: Event, status: InstanceStatus) -> InstanceStatus:
-        """Return the status with a CPU sample. Only an agent that has just reported a running etcd is asked."""
-        if status.etcd_uptime_seconds is None:
-            return status
-        return replace(status, cpu=self.agent_client.sample_cpu(from_dict(Identity, identity)))
-
-    def _probe_member_ports(self, access: Event, arguments: Event) -> PortProbes:
-        credentials, peer_credentials = (
-            from_dict(Credentials, data) if data else None
-            for data in (access["credentials"], arguments["peer_credentials"])
-        )
-        user = from_dict(User, access["user"]) if access["user"] else None
-        return self.probe_ports(
-            arguments["client_urls"], arguments["peer_urls"], credentials, peer_credentials, user
-        )
-
-    def _read_and_cache_cluster_view(self, etcd: EtcdClient) -> ClusterView:
-        """Read the members and their health from etcd, and cache the result for the next operation."""
-        self._last_view = view = etcd.observe_cluster()
-        self._last_view_at = self.clock.time()
-        return view
-
-    def _get_recent_view(self, etcd: EtcdClient) -> ClusterView:
-        """Return the cached view of the cluster if it is recent enough for a change, or otherwise read a new one."""
-        if self._last_view and self.clock.time() - self._last_view_at < MAX_VIEW_AGE_SECONDS:
-            return self._last_view
-        return self._read_and_cache_cluster_view(etcd)
-
-    def _execute_etcd_operation(self, etcd: EtcdClient, event: Event) -> Any:
-        """Execute the etcd operation that the event names, and return its result.
-
-        Before a change, this makes sure that the view of the cluster is recent. Raises Retryable if the event's
-        deadline has passed, if a promotion or removal would cost the quorum, or if a member cannot be drained now.
-        """
-        action, arguments = event["do"], event["told"]
-        queries: dict[str, Callable[[], Any]] = {
-            "view": lambda: self._read_and_cache_cluster_view(etcd),
-            "look": lambda: self._read_view_and_statuses(etcd, arguments["identities"]),
-            "examine": lambda: self._examine_cluster_and_instances(
-                etcd, arguments, event.get("instances", ())
-            ),
-            "probe_ports": lambda: self._probe_member_ports(event["access"], arguments),
-            "activity": lambda: etcd.fetch_activity(arguments["urls"]),
-            "metrics": lambda: fetch_metrics_and_watch_suspect_links(
-                etcd, self.clock, event["access"]["endpoints"], None
-            ),
-        }
-        if action in queries:
-            return queries[action]()
-        if action == "promote":
-            return self._promote_learner(etcd, event)
-        read_view = (
-            self._read_and_cache_cluster_view if action in {"remove", "drain"} else self._get_recent_view
-        )
-        view = read_view(etcd)
-        self._last_view_at = 0.0
-        self._check_deadline(event)
-        parsed: dict[str, Any] = {
-            name: from_dict(Member, argument) if name in _MEMBER_ARGUMENTS else argument
-            for name, argument in arguments.items()
-        }
-        if action == "remove":
-            _check_change_would_keep_quorum(view, action, parsed["member"])
-        if (drain := parsed.pop("drain", None)) and can_drain_member(view, parsed["member"]):
-            change = self._drain_member if action == "drain" else self._drain_and_remove_member
-            return change(etcd, event, parsed["member"], from_dict(Identity, drain))
-        if action == "drain":
-            raise Retryable(
-                f"{parsed['member'].label} cannot restart now: it is the leader, or a member is down"
-            )
-        if action == "copy":
-            return stream_snapshot_to_bucket(etcd, self.upload_snapshot, **parsed)
-        operation = _KEY_OPERATIONS.get(action)
-        return operation(etcd, **parsed) if operation else _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
-
-    def _promote_learner(self, etcd: EtcdClient, event: Event) -> None:
-        """Promote a learner. The deadline and the quorum are checked both before and after the wait for it."""
-        learner = from_dict(Member, event["told"]["member"])
-        required_index = event["told"].get("required_index", 0)
-
-        def check_preconditions() -> None:
-            view = self._get_recent_view(etcd)
-            self._check_deadline(event)
-            _check_change_would_keep_quorum(view, "promote", learner)
-
-        try:
-            check_preconditions()
-            etcd.promote(learner, required_index, check_preconditions)
-        finally:
-            self._last_view_at = 0.0
-
-    def _drain_member(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
-        """Tell the member's instance to shut etcd down gracefully, and wait until etcd stops responding.
-
-        The wait has a short timeout. If the instance does not accept the command, the failure is logged and is not
-        raised.
-        """
-        credentials = event["access"]["credentials"]
-        try:
-            self.agent_client.send_command(identity, self._build_drain_command(identity, credentials))
-        except Retryable as reason:
-            logger.warning(
-                "%s could not be drained, so its clients may stay connected: %s", member.label, reason
-            )
-        else:
-            self._wait_until_true_or_timeout(lambda: not etcd.is_responding(member))
-            self.clock.sleep(DRAIN_GRACE_SECONDS)
-
-    def _drain_and_remove_member(
-        self, etcd: EtcdClient, event: Event, member: Member, identity: Identity
-    ) -> None:
-        """Shut a member's etcd down gracefully, and then remove the member from the cluster.
-
-        A removed member fails its pending requests, and a client must not retry a write that may have been applied.
-        An etcd that is shutting down finishes its pending requests instead, and accepts no new ones.
-        """
-        with etcd.hold_watch_stream(member) as has_ended:
-            self._drain_member(etcd, event, member, identity)
-            _check_change_would_keep_quorum(etcd.observe_cluster(), "remove", member)
-            self._check_deadline(event)
-            etcd.remove(member=member)
-            # If etcd exits before it learns of its removal, the instance restarts it.
-            self._wait_until_true_or_timeout(has_ended)
-
-    def _wait_until_true_or_timeout(self, condition: Callable[[], bool]) -> None:
-        """Poll until ``condition`` is true, for at most ``SHUTDOWN_TIMEOUT_SECONDS``. A timeout is not an error."""
-        deadline = self.clock.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
-        while not condition() and self.clock.monotonic() < deadline:
-            self.clock.sleep(POLL_INTERVAL_SECONDS)
-
-    def _check_deadline(self, event: Event) -> None:
-        """Raise Retryable if the deadline for starting the requested change has passed."""
-        if self.clock.time() > event.get("not_after", float("inf")):
-            raise Retryable(f"it is too late to {event['do'].replace('_', ' ')}, so nothing was changed")
-
-    def _get_etcd_client(self, access: Event, removed: Mapping[str, int]) -> EtcdClient:
-        """Return the cached etcd client, and reconnect first if its settings changed or it was idle too long.
-
-        The client is told to exclude the members in ``removed``.
-        """
+    def get_etcd_client(self, access: operations.EtcdAccess) -> EtcdClient:
+        """Return the cached etcd client, and reconnect first if its settings changed or it was idle too long."""
         now = self.clock.time()
         if (
             self._etcd is None
@@ -470,24 +244,266 @@ class EtcdProxy:
         ):
             if self._etcd:
                 self._etcd.close()
-            self._last_view_at = 0.0
-            credentials, user = access["credentials"], access["user"]
-            self._etcd = self.connect(
-                access["endpoints"],
-                from_dict(Credentials, credentials) if credentials else None,
-                from_dict(User, user) if user else None,
-            )
-            self._access = access
+            self.expire_view()
+            self._etcd, self._access = self.connect(access.endpoints, access.credentials, access.user), access
         self._last_used_at = now
-        self._etcd.exclude_removed_members_from_probes(removed)
         return self._etcd
 
+    def read_view(self, etcd: EtcdClient, max_age: float = 0.0) -> ClusterView:
+        """Read and cache the view of the cluster, unless the cached view is less than ``max_age`` seconds old."""
+        if not (max_age and self._last_view and self.clock.time() - self._last_view_at < max_age):
+            self._last_view = etcd.observe_cluster()
+            self._last_view_at = self.clock.time()
+        return self._last_view
 
-def _create_signer(credentials: Event) -> agent.Signer:
+    def expire_view(self) -> None:
+        """Make the next operation read a new view of the cluster."""
+        self._last_view_at = 0.0
+
+
+class _Invocation:
+    """One event, and the handlers of the operations that take several steps.
+
+    ``access`` and ``etcd`` exist only while an ``EtcdOperation`` is executed.
+    """
+
+    access: operations.EtcdAccess
+    etcd: EtcdClient
+
+    def __init__(self, proxy: EtcdProxy, event: operations.ProxyEvent) -> None:
+        self.proxy, self._event, self.agents, self.clock = proxy, event, proxy.agent_client, proxy.clock
+
+    def execute(self) -> object:
+        """Execute the operation that the event names, and return its result.
+
+        Raises Refused if the operation or one of its arguments is unknown, because a later release has sent it.
+        """
+        event, route = self._event, ROUTES.get(self._event.operation)
+        if not route or event.arguments.keys() - map_fields_to_json_keys(route.operation).values():
+            call = f"{event.operation}({', '.join(event.arguments)})"
+            raise Refused(f"the function inside the VPC does not know {call}", "run etcd-resize deploy first")
+        if event.access:
+            self.access, self.etcd = event.access, self.proxy.get_etcd_client(event.access)
+            self.etcd.exclude_removed_members_from_probes(event.removed_members or {})
+        else:
+            self._check_deadline()
+        return route.handler(self, from_dict(route.operation, event.arguments))
+
+    def prepare_etcd(self) -> EtcdClient:
+        """Return the etcd client, after making sure that it knows the healthy voters and that there is time left."""
+        self._read_view_before_change(MAX_VIEW_AGE_SECONDS)
+        return self.etcd
+
+    def _read_view_before_change(self, max_age: float = 0.0) -> ClusterView:
+        view = self.proxy.read_view(self.etcd, max_age)
+        self.proxy.expire_view()
+        self._check_deadline()
+        return view
+
+    def _check_deadline(self) -> None:
+        """Raise Retryable if the deadline for starting the requested change has passed."""
+        if self._event.not_after is not None and self.clock.time() > self._event.not_after:
+            action = self._event.operation.replace("_", " ")
+            raise Retryable(f"it is too late to {action}, so nothing was changed")
+
+    def read_statuses(self, identities: Sequence[Identity]) -> list[InstanceStatus]:
+        """Ask the agents of these instances for their statuses, and return them in the same order."""
+        statuses = self.agents.get_statuses(identities)
+        return [statuses[identity] for identity in identities]
+
+    def upload_log(self, request: operations.UploadLog) -> None:
+        """Make an instance upload etcd's log. Raises Refused if its agent is too old for that."""
+        identity, credentials = request.identity, request.credentials
+        challenge = self.agents.request_challenge(identity)
+        if not challenge:
+            raise Refused(
+                f"the instance of {identity.name} was created by an earlier release, and cannot upload its log",
+                "replace this member",
+            )
+        certificate = credentials.certificate if credentials else ""
+        command = agent.build_log_upload_command(request.hours, request.url, certificate)
+        if credentials:
+            command = agent.sign_command(command, identity, challenge, _create_signer(credentials))
+        self.agents.send_log_upload_command(identity, command)
+
+    def read_view_and_statuses(
+        self, request: operations.ReadViewAndStatuses
+    ) -> tuple[ClusterView, list[InstanceStatus]]:
+        """Read the cluster view and the instance statuses concurrently, because instances respond slowly."""
+        with ThreadPoolExecutor(1, thread_name_prefix="instances") as pool:
+            statuses = pool.submit(self.read_statuses, request.identities)
+            return self.proxy.read_view(self.etcd), statuses.result()
+
+    def examine_cluster(self, request: operations.Examine) -> operations.ExaminationWithStatuses:
+        """Examine the cluster, and add the statuses of the event's instances, which are read at the same time."""
+        identities = self._event.instances or ()
+
+        def read_and_time_statuses() -> tuple[list[InstanceStatus], float]:
+            started_at = self.clock.monotonic()
+            return self.read_statuses(identities), self.clock.monotonic() - started_at
+
+        pool = ThreadPoolExecutor(1, thread_name_prefix="instances")
+        statuses_future = pool.submit(read_and_time_statuses)
+        # If the examination fails, its error must not wait for instances that hang.
+        pool.shutdown(wait=False)
+        examination = read_cluster_status_and_test_voters(
+            self.etcd, self.clock, request.cluster_id, request.key, request.value
+        )
+        statuses, seconds = statuses_future.result()
+        is_slow = (
+            seconds > SLOW_STATUS_SECONDS
+            or _get_slowest_read_seconds(examination.view) >= STARVED_DELAY_SECONDS
+        )
+        if statuses and is_slow:
+            with ThreadPoolExecutor(len(statuses), thread_name_prefix="cpu") as samplers:
+                statuses = [*samplers.map(self._add_cpu_sample, identities, statuses)]
+        return replace(examination, statuses=statuses)
+
+    def _add_cpu_sample(self, identity: Identity, status: InstanceStatus) -> InstanceStatus:
+        """Return the status with a CPU sample. Only an agent that has just reported a running etcd is asked."""
+        if status.etcd_uptime_seconds is None:
+            return status
+        return replace(status, cpu=self.agents.sample_cpu(identity))
+
+    def probe_ports(self, request: operations.ProbePorts) -> PortProbes:
+        """Probe the members' ports with the credentials and the user of the event."""
+        credentials, user = self.access.credentials, self.access.user
+        return self.proxy.probe_ports(
+            request.client_urls, request.peer_urls, credentials, request.peer_credentials, user
+        )
+
+    def promote_learner(self, request: operations.Promote) -> None:
+        """Promote a learner. The deadline and the quorum are checked both before and after the wait for it."""
+
+        def check_preconditions() -> None:
+            view = self.proxy.read_view(self.etcd, MAX_VIEW_AGE_SECONDS)
+            self._check_deadline()
+            _check_change_would_keep_quorum(view, "promote", request.member)
+
+        try:
+            check_preconditions()
+            self.etcd.promote(request.member, request.required_index, check_preconditions)
+        finally:
+            self.proxy.expire_view()
+
+    def remove_member(self, request: operations.Remove) -> None:
+        """Remove a member from the cluster, after a graceful shutdown of its etcd if that is requested and safe.
+
+        A removed member fails its pending requests, and a client must not retry a write that may have been applied.
+        An etcd that is shutting down finishes its pending requests instead, and accepts no new ones.
+        """
+        member, view = request.member, self._read_view_before_change()
+        _check_change_would_keep_quorum(view, "remove", member)
+        if not (request.drain and can_drain_member(view, member)):
+            self.etcd.remove(member)
+            return
+        with self.etcd.hold_watch_stream(member) as has_ended:
+            self._shut_down_gracefully(member, request.drain)
+            _check_change_would_keep_quorum(self.etcd.observe_cluster(), "remove", member)
+            self._check_deadline()
+            self.etcd.remove(member)
+            # If etcd exits before it learns of its removal, the instance restarts it.
+            self._wait_until_true_or_timeout(has_ended)
+
+    def drain_member(self, request: operations.Drain) -> None:
+        """Shut a member's etcd down gracefully. Raises Retryable if that is not safe now."""
+        member = request.member
+        if not can_drain_member(self._read_view_before_change(), member):
+            raise Retryable(f"{member.label} cannot restart now: it is the leader, or a member is down")
+        self._shut_down_gracefully(member, request.identity)
+
+    def _shut_down_gracefully(self, member: Member, identity: Identity) -> None:
+        """Tell the member's instance to shut etcd down gracefully, and wait until etcd stops responding.
+
+        The wait has a short timeout. If the instance does not accept the command, the failure is logged and is not
+        raised.
+        """
+        try:
+            self.agents.send_command(identity, self._build_drain_command(identity))
+        except Retryable as reason:
+            logger.warning(
+                "%s could not be drained, so its clients may stay connected: %s", member.label, reason
+            )
+        else:
+            self._wait_until_true_or_timeout(lambda: not self.etcd.is_responding(member))
+            self.clock.sleep(DRAIN_GRACE_SECONDS)
+
+    def _build_drain_command(self, identity: Identity) -> str:
+        """Build the command to drain a member. With TLS, it is signed with the functions' key."""
+        if not (credentials := self.access.credentials):
+            return agent.build_graceful_shutdown_command()
+        return agent.sign_command(
+            agent.build_graceful_shutdown_command(credentials.certificate),
+            identity,
+            self.agents.request_challenge(identity),
+            _create_signer(credentials),
+        )
+
+    def _wait_until_true_or_timeout(self, condition: Callable[[], bool]) -> None:
+        """Poll until ``condition`` is true, for at most ``SHUTDOWN_TIMEOUT_SECONDS``. A timeout is not an error."""
+        deadline = self.clock.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
+        while not condition() and self.clock.monotonic() < deadline:
+            self.clock.sleep(POLL_INTERVAL_SECONDS)
+
+
+ROUTES: Mapping[str, Route[_Invocation]] = index_routes(
+    operations.ReadStatuses.route_to(lambda call, request: call.read_statuses(request.identities)),
+    operations.SendCommand.route_to(lambda call, request: call.agents.send_command(request.identity, request.text)),
+    operations.RequestChallenge.route_to(lambda call, request: call.agents.request_challenge(request.identity)),
+    operations.UploadLog.route_to(_Invocation.upload_log),
+    operations.CheckUrlsReachable.route_to(lambda call, request: call.proxy.check_urls_reachable(request.urls)),
+    operations.CanResolve.route_to(lambda call, request: call.proxy.can_resolve(request.name)),
+    operations.ReadView.route_to(lambda call, _: call.proxy.read_view(call.etcd)),
+    operations.ReadViewAndStatuses.route_to(_Invocation.read_view_and_statuses),
+    operations.Examine.route_to(_Invocation.examine_cluster),
+    operations.FetchActivity.route_to(lambda call, request: call.etcd.fetch_activity(request.urls)),
+    operations.FetchMetrics.route_to(
+        lambda call, _: fetch_metrics_and_watch_suspect_links(call.etcd, call.clock, call.access.endpoints, None)
+    ),
+    operations.ProbePorts.route_to(_Invocation.probe_ports),
+    operations.Authorize.route_to(lambda call, _: call.prepare_etcd().authorize()),
+    operations.IsAuthEnabled.route_to(lambda call, _: call.prepare_etcd().asks_for_users()),
+    operations.CallAuthService.route_to(lambda call, request: call.prepare_etcd().auth(request.calls)),
+    operations.ReadFirstKeys.route_to(lambda call, request: call.prepare_etcd().first_keys(request.ranges)),
+    operations.ReadSiblingKeys.route_to(lambda call, request: call.prepare_etcd().read_sibling_keys(request.names)),
+    operations.FindPatroniPrefixes.route_to(
+        lambda call, request: patroni_keys.find_live_prefixes(
+            key_values.EtcdKeyStore(call.prepare_etcd()), request.keys
+        )
+    ),
+    operations.ReadKeyPage.route_to(
+        lambda call, request: key_values.read_key_page(call.prepare_etcd(), request.start, request.end)
+    ),
+    operations.MeasureLiveData.route_to(lambda call, _: key_values.measure_live_data(call.prepare_etcd())),
+    operations.WriteBatch.route_to(
+        lambda call, request: key_values.write_batch(call.prepare_etcd(), request.url, request.sha256)
+    ),
+    operations.DeleteKey.route_to(lambda call, request: call.prepare_etcd().delete_key(request.key)),
+    operations.Publish.route_to(lambda call, request: call.prepare_etcd().publish(request.key, request.text)),
+    operations.AddLearner.route_to(lambda call, request: call.prepare_etcd().add_learner(request.peer_url)),
+    operations.Promote.route_to(_Invocation.promote_learner),
+    operations.Remove.route_to(_Invocation.remove_member),
+    operations.Drain.route_to(_Invocation.drain_member),
+    operations.MoveLeader.route_to(
+        lambda call, request: call.prepare_etcd().move_leader(request.leader, request.target)
+    ),
+    operations.Disarm.route_to(lambda call, request: call.prepare_etcd().disarm(request.alarm)),
+    operations.DisarmNospaceOfMember.route_to(
+        lambda call, request: call.prepare_etcd().disarm_nospace_of_member(request.member_id)
+    ),
+    operations.Compact.route_to(lambda call, _: call.prepare_etcd().compact()),
+    operations.Defragment.route_to(lambda call, request: call.prepare_etcd().defragment(request.member)),
+    operations.StoreSnapshot.route_to(
+        lambda call, request: stream_snapshot_to_bucket(call.prepare_etcd(), call.proxy.upload_snapshot, request)
+    ),
+)  # fmt: skip
+
+
+def _create_signer(credentials: Credentials) -> agent.Signer:
     """Return a function that signs an agent's commands with the key in the functions' TLS credentials."""
     from etcd_resize.certificates import pki  # noqa: PLC0415 - The import is slow, and few requests need it.
 
-    return partial(pki.sign_message, credentials["key"])
+    return partial(pki.sign_message, credentials.key)
 
 
 def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
@@ -511,25 +527,6 @@ def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Memb
     assessment, judge = assess_view(view), judge_promotion if action == "promote" else judge_removal
     if (verdict := judge(assessment, assessment.select(member))).is_unsafe:
         raise Retryable(f"cannot {action} a member: {verdict.reason}", verdict.remedy)
-
-
-_MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
-"""The names of the request arguments that hold a serialized member."""
-_ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
-    "authorize", "auth", "first_keys", "asks_for_users", "add_learner",
-    "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
-    "disarm_nospace_of_member", "delete_key", "compact",
-)}  # fmt: skip
-"""The methods of ``EtcdClient`` that other functions may call."""
-_KEY_OPERATIONS: Mapping[str, Callable[..., Any]] = {
-    "read_key_page": key_values.read_key_page,
-    "measure_live_data": key_values.measure_live_data,
-    "find_patroni_prefixes": lambda etcd, keys: patroni_keys.find_live_prefixes(
-        key_values.EtcdKeyStore(etcd), keys
-    ),
-    "write_batch": key_values.write_batch,
-}
-"""The operations on the keys of clients."""
 
 
 @cache

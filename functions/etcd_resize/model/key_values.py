@@ -44,6 +44,15 @@ class KeyPage(NamedTuple):
     """The revision of the cluster when the page was read."""
 
 
+@dataclass(frozen=True)
+class EncodedKeyPage:
+    """A ``KeyPage`` as JSON can carry it. Each key is in base64, and is followed by the fields of its ``LiveKey``."""
+
+    keys: list[tuple[str, str, int, int]]
+    next_key: str
+    revision: int
+
+
 class GuardedWrite(NamedTuple):
     """A write that etcd applies only if no client has written the key since it was read."""
 

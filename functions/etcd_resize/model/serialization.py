@@ -9,7 +9,7 @@ This module uses only the standard library, because ``NetworkProvider`` imports 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from functools import cache, partial
 from types import NoneType, UnionType
@@ -57,20 +57,39 @@ def to_dict(value: Any) -> dict[str, Any]:
     return document
 
 
+def to_arguments(record: Any) -> dict[str, Any]:
+    """Return the fields of a dataclass by their JSON keys, without those that have their default value.
+
+    An earlier release can then read the result, unless a field that it does not know is in use. The values are not
+    converted.
+    """
+    keys = map_fields_to_json_keys(type(record))
+    return {
+        keys[field.name]: value
+        for field in fields(record)
+        if (value := getattr(record, field.name)) != field.default
+    }
+
+
 def from_dict(record_type: type[_T], data: Any, object_key: str = "") -> _T:
     """Deserialize a dataclass from a JSON object, and check the type of every value.
 
     ``object_key`` names the S3 object that held the data; it is empty for an event or a response. Raise MalformedRecord
     if a value has the wrong type or a required key is missing. The error never quotes a value, which may be a secret.
     """
+    record: _T = from_json_value(record_type, data, f"a {record_type.__name__}", object_key)
+    return record
+
+
+def from_json_value(annotation: Any, data: Any, description: str, object_key: str = "") -> Any:
+    """Convert a JSON value to any supported type, as ``from_dict`` does. ``description`` names the value in errors."""
     try:
-        record: _T = _decode_dataclass(record_type, data)
+        return _build_decoder(annotation)(data)
     except _MismatchError as mismatch:
         problem = f"{mismatch.path.lstrip('.') or 'the document'} {mismatch}"
         if object_key:
             raise MalformedRecord(f"{object_key} is damaged: {problem}", _RESTORE_VERSION) from None
-        raise MalformedRecord(f"cannot read a {record_type.__name__}: {problem}", REPORT_BUG_REMEDY) from None
-    return record
+        raise MalformedRecord(f"cannot read {description}: {problem}", REPORT_BUG_REMEDY) from None
 
 
 def parse_json_object(body: bytes, object_key: str) -> dict[str, Any]:
@@ -91,7 +110,7 @@ class _MismatchError(Exception):
 
 
 @cache
-def _map_fields_to_json_keys(record_type: type[Any]) -> dict[str, str]:
+def map_fields_to_json_keys(record_type: type[Any]) -> dict[str, str]:
     """Return the JSON key of each field of a dataclass."""
     declared = getattr(record_type, "__json_keys__", {})
     return {field.name: declared.get(field.name, field.name) for field in fields(record_type)}
@@ -103,7 +122,7 @@ def _encode_dataclass(record: Any) -> dict[str, Any]:
     The conversion is shallow, because ``json.dumps`` calls this function again for each nested dataclass.
     """
     record_type: Any = type(record)
-    return {key: getattr(record, name) for name, key in _map_fields_to_json_keys(record_type).items()}
+    return {key: getattr(record, name) for name, key in map_fields_to_json_keys(record_type).items()}
 
 
 def _decode_dataclass(record_type: Any, data: Any) -> Any:
@@ -127,7 +146,7 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
 
     The result is cached, because evaluating the annotations takes longer than reading the JSON.
     """
-    annotations, keys = get_type_hints(record_type), _map_fields_to_json_keys(record_type)
+    annotations, keys = get_type_hints(record_type), map_fields_to_json_keys(record_type)
     return [
         (
             field.name,
@@ -139,7 +158,7 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
     ]
 
 
-def _build_decoder(annotation: Any) -> _Decoder:
+def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of type has one return.
     """Build a function that validates a JSON value and converts it to the type in ``annotation``."""
     origin, arguments = get_origin(annotation), get_args(annotation)
     if is_dataclass(annotation):
@@ -150,13 +169,16 @@ def _build_decoder(annotation: Any) -> _Decoder:
     if origin is tuple:
         decoders = [_build_decoder(argument) for argument in arguments if argument is not Ellipsis]
         return partial(_decode_tuple, decoders, is_variable=Ellipsis in arguments)
+    if origin in {Sequence, list}:
+        decode_items = partial(_decode_tuple, [_build_decoder(arguments[0])], is_variable=True)
+        return lambda value: list(decode_items(value))
     if origin in {Mapping, dict} and arguments[0] is str:
         return partial(_decode_mapping, _build_decoder(arguments[1]))
     if annotation is Any:
         return lambda value: value
     if origin is Literal:  # A later release may know more values, so only the type is checked.
         annotation = type(arguments[0])
-    if annotation in {bool, int, float, str}:
+    if annotation in {NoneType, bool, int, float, str}:
         return partial(_check_type, (float, int) if annotation is float else (annotation,))
     raise NotImplementedError(f"a field of the type {annotation} cannot be read from JSON")
 

@@ -14,7 +14,8 @@ from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
-from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
 from etcd_resize.model.instance_status import InstanceStatus, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember

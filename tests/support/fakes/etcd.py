@@ -347,10 +347,10 @@ class FakeGateway:
     def call_kv_service(self, action: str, call: object) -> None:
         raise Retryable(f"cannot {action}: this fake has no keys")
 
-    def disarm(self) -> None:
+    def disarm(self, kind: str = "NOSPACE") -> None:
         if not self.cluster.has_quorum:
             raise Retryable("no answer in time")
-        self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if not alarm.startswith("NOSPACE"))
+        self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if not alarm.startswith(kind))
         self.cluster.history.append("disarm")
 
     def disarm_nospace_of_member(self, member_id: int) -> None:

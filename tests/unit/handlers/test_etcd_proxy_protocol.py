@@ -20,8 +20,9 @@ import pytest
 from etcd3 import etcdrpc
 
 from etcd_resize.errors import LearnerBehind, Refused, Retryable
+from etcd_resize.etcd import proxy_operations
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
-from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.handlers.etcd_proxy import ROUTES, EtcdProxy
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.instance_status import READY, InstanceStatus
 from etcd_resize.model.key_values import GuardedWrite, serialize_writes
@@ -48,9 +49,6 @@ class GatewayWithKeys(FakeGateway):
 
     def compact(self) -> int:
         return 7
-
-    def disarm(self, alarm: str = "") -> None:
-        """Do nothing, because no alarm is active."""
 
     def call_kv_service(self, _action: str, call: Any) -> Any:
         pairs, results = etcdrpc.RangeResponse(count=1), etcdrpc.TxnResponse()
@@ -202,3 +200,36 @@ def test_proxy_responds_to_the_recorded_event_with_the_recorded_keys_and_types(
         for invocation in (env.invocations[-1], recorded)
     )
     assert actual >= expected
+
+
+def test_each_declared_operation_has_a_handler_and_a_recording() -> None:
+    declared = {value.wire_name for value in vars(proxy_operations).values() if hasattr(value, "wire_name")}
+    assert declared == ROUTES.keys() <= CALLS.keys()
+
+
+@pytest.mark.parametrize(
+    ("event", "reason"),
+    [
+        ({"do": "later", "told": {}}, "does not know later(): run etcd-resize deploy first"),
+        ({"do": "delete_key", "told": {"key": "hidden", "dry_run": True}}, "not know delete_key(key, dry_run)"),
+        ({"do": "delete_key", "told": {"key": ["hidden"]}}, "key must be a string, but is a list"),
+        ({"do": "delete_key", "told": {}}, "lacks the key key"),
+        ({}, "lacks the key do"),
+    ],
+)  # fmt: skip
+def test_unknown_or_malformed_request_is_refused_without_quoting_values(
+    event: dict[str, Any], reason: str
+) -> None:
+    env = Environment()
+    env.cluster.published["hidden"] = "text"
+    access = {"endpoints": env.urls, "credentials": None, "user": None}
+    response = env.proxy.handle_request({**event, "access": access, "left": {}})
+    assert reason in response["refused"]
+    assert "hidden" not in json.dumps(response)
+    assert env.cluster.published == {"hidden": "text"}
+
+
+def test_response_of_the_wrong_type_does_not_count_as_no() -> None:
+    client = ProxyClient(lambda *_: {"answer": None, "now": 0.0}, FakeClock())
+    with pytest.raises(Refused, match=r"the response to IsAuthEnabled: .* must be a boolean, but is null"):
+        client.connect([], None, None).asks_for_users()

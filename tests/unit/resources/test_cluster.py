@@ -76,9 +76,9 @@ def test_rollback_waits_only_after_lost_response(*, lost: bool, monkeypatch: pyt
     members = world.create_cluster(4)
     two, request = world.etcd.voters[1].id, ProxyClient.send_request
 
-    def request_and_lose_response(self: ProxyClient, do: str, *arguments: Any, **more: Any) -> object:
-        answer = request(self, do, *arguments, **more)
-        if lost and do == "remove":
+    def request_and_lose_response(self: ProxyClient, operation: Any, *arguments: Any) -> object:
+        answer = request(self, operation, *arguments)
+        if lost and operation.wire_name == "remove":
             raise Unanswered("the answer was lost")
         return answer
 

@@ -1,0 +1,246 @@
+"""Declare the events and the operations of the proxy function.
+
+``proxy_client`` sends them and documents what they do, and ``handlers.etcd_proxy`` executes them. Keys and values of
+etcd's clients are in base64.
+
+The proxy function rejects an argument that it does not know, so an argument is sent only if it differs from its
+default. An operation then works with the proxy function of an earlier release, unless it needs the new argument.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.key_values import EncodedKeyPage, RejectedWrites
+from etcd_resize.model.load import LiveData
+from etcd_resize.model.member_activity import MemberActivity
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.membership import (
+    NOSPACE_ALARM,
+    ClusterExamination,
+    ClusterView,
+    Credentials,
+    Identity,
+    Member,
+    User,
+)
+from etcd_resize.model.operation import Operation, ResponseT
+from etcd_resize.model.port_probes import PortProbes
+from etcd_resize.model.serialization import json_keys
+
+REQUEST_TIMEOUT_SECONDS, DEFRAGMENT_TIMEOUT_SECONDS, SNAPSHOT_TIMEOUT_SECONDS = 40.0, 330.0, 660.0
+
+
+@dataclass(frozen=True)
+class EtcdAccess:
+    """The client URLs of an etcd cluster, the credentials for TLS, and the user to log in as."""
+
+    endpoints: tuple[str, ...]
+    credentials: Credentials | None
+    user: User | None
+
+
+@json_keys(operation="do", arguments="told", removed_members="left")
+@dataclass(frozen=True, repr=False)
+class ProxyEvent:
+    """The event of one invocation of the proxy function. Only an ``EtcdOperation`` has ``access``."""
+
+    operation: str
+    arguments: Mapping[str, Any]
+    access: EtcdAccess | None = None
+    removed_members: Mapping[str, int] | None = None
+    """The IDs of the removed members, by the client URLs that must not be probed any more."""
+    not_after: float | None = None
+    """The deadline for starting a change, on the proxy function's clock."""
+    instances: Sequence[Identity] | None = None
+    """The instances whose statuses ``Examine`` reads. Release 0.6 would reject them as an argument."""
+
+
+class ProxyOperation(Operation[ResponseT]):
+    """A request to the proxy function."""
+
+    timeout: ClassVar[float] = REQUEST_TIMEOUT_SECONDS
+    """How many seconds the proxy function may take to respond."""
+    changes: ClassVar[bool] = False
+    """Whether the request has a deadline, and must not be repeated after a lost response."""
+
+
+class InstanceOperation(ProxyOperation[ResponseT]):
+    """A request for the agents of the instances, or a test of their network."""
+
+
+class EtcdOperation(ProxyOperation[ResponseT]):
+    """A request that needs a connection to etcd."""
+
+
+class EtcdChange(EtcdOperation[ResponseT]):
+    """A request that changes the etcd cluster, or that must run at most once for another reason."""
+
+    changes = True
+
+
+class ReadStatuses(InstanceOperation[list[InstanceStatus]], wire_name="ask"):
+    identities: Sequence[Identity]
+
+
+class SendCommand(InstanceOperation[None], wire_name="order"):
+    changes = True
+    identity: Identity
+    text: str
+
+
+class RequestChallenge(InstanceOperation[str], wire_name="challenge"):
+    identity: Identity
+
+
+class UploadLog(InstanceOperation[None], wire_name="upload_log"):
+    changes = True
+    identity: Identity
+    url: str
+    hours: int
+    credentials: Credentials | None
+
+
+class CheckUrlsReachable(InstanceOperation[None], wire_name="reach"):
+    urls: Sequence[str]
+
+
+class CanResolve(InstanceOperation[bool], wire_name="resolves"):
+    name: str
+
+
+class ReadView(EtcdOperation[ClusterView], wire_name="view"): ...
+
+
+class ReadViewAndStatuses(EtcdOperation[tuple[ClusterView, list[InstanceStatus]]], wire_name="look"):
+    identities: Sequence[Identity]
+
+
+@dataclass(frozen=True)
+class ExaminationWithStatuses(ClusterExamination):
+    statuses: Sequence[InstanceStatus] | None = None
+    """The statuses of the event's ``instances``, or None if the proxy function belongs to release 0.6."""
+
+
+class Examine(EtcdOperation[ExaminationWithStatuses], wire_name="examine"):
+    cluster_id: int
+    key: str
+    value: str
+
+
+class FetchActivity(EtcdOperation[list[MemberActivity]], wire_name="activity"):
+    urls: Sequence[str]
+
+
+class FetchMetrics(EtcdOperation[dict[str, MemberMetrics]], wire_name="metrics"): ...
+
+
+class ProbePorts(EtcdOperation[PortProbes], wire_name="probe_ports"):
+    client_urls: Sequence[str]
+    peer_urls: Sequence[str]
+    peer_credentials: Credentials | None
+
+
+class Authorize(EtcdChange[None], wire_name="authorize"): ...
+
+
+class IsAuthEnabled(EtcdOperation[bool], wire_name="asks_for_users"): ...
+
+
+class CallAuthService(EtcdOperation[list[dict[str, Any]]], wire_name="auth"):
+    calls: Sequence[tuple[str, Mapping[str, Any]]]
+
+
+class CallAuthServiceOnce(CallAuthService):
+    changes = True
+
+
+class ReadFirstKeys(EtcdOperation[list[str]], wire_name="first_keys"):
+    ranges: Sequence[tuple[str, str]]
+
+
+class ReadSiblingKeys(EtcdOperation[dict[str, str]], wire_name="read_sibling_keys"):
+    names: Sequence[str]
+
+
+class FindPatroniPrefixes(EtcdOperation[list[str]], wire_name="find_patroni_prefixes"):
+    keys: Sequence[str]
+
+
+class ReadKeyPage(EtcdOperation[EncodedKeyPage], wire_name="read_key_page"):
+    start: str
+    end: str
+
+
+class MeasureLiveData(EtcdOperation[LiveData], wire_name="measure_live_data"): ...
+
+
+class WriteBatch(EtcdChange[RejectedWrites], wire_name="write_batch"):
+    url: str
+    sha256: str
+
+
+class DeleteKey(EtcdChange[None], wire_name="delete_key"):
+    key: str
+
+
+class Publish(EtcdChange[None], wire_name="publish"):
+    key: str
+    text: str
+
+
+class AddLearner(EtcdChange[None], wire_name="add_learner"):
+    peer_url: str
+
+
+class Promote(EtcdChange[None], wire_name="promote"):
+    member: Member
+    required_index: int = 0
+    """Release 0.7 rejects this argument, but never returns an index either."""
+
+
+class Remove(EtcdChange[None], wire_name="remove"):
+    member: Member
+    drain: Identity | None = None
+    """Release 0.5 rejects this argument."""
+
+
+@json_keys(identity="drain")
+class Drain(EtcdChange[None], wire_name="drain"):
+    member: Member
+    identity: Identity
+
+
+class MoveLeader(EtcdChange[None], wire_name="move_leader"):
+    leader: Member
+    target: Member
+
+
+class Disarm(EtcdChange[None], wire_name="disarm"):
+    alarm: str = NOSPACE_ALARM
+    """Release 0.4 rejects this argument."""
+
+
+class DisarmNospaceOfMember(EtcdChange[None], wire_name="disarm_nospace_of_member"):
+    member_id: int
+
+
+class Compact(EtcdChange[int], wire_name="compact"):
+    timeout = DEFRAGMENT_TIMEOUT_SECONDS
+
+
+class Defragment(EtcdChange[None], wire_name="defragment"):
+    timeout = DEFRAGMENT_TIMEOUT_SECONDS
+    member: Member
+
+
+@json_keys(name_prefix="begin")
+class StoreSnapshot(EtcdChange[str], wire_name="copy"):
+    timeout = SNAPSHOT_TIMEOUT_SECONDS
+    cluster: str
+    name_prefix: str
+    source: Member
+    comparable: bool

@@ -1,0 +1,58 @@
+"""Declare remote operations, so that mypy checks the caller and the handler against the same types.
+
+The two ends of a call can belong to different releases. The wire name of an operation and the JSON keys of its
+request and response must therefore never change. CONTRIBUTING.md explains how to add an operation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform, get_args
+
+from etcd_resize.model.serialization import from_json_value
+
+ResponseT = TypeVar("ResponseT")
+_ContextT = TypeVar("_ContextT")
+
+
+@dataclass_transform(frozen_default=True)
+class Operation(Generic[ResponseT]):
+    """The base class of all requests to a Lambda function.
+
+    Each subclass becomes a frozen dataclass whose fields are the arguments of the request. The type parameter is the
+    type of the response, and the class keyword ``wire_name`` is the name of the operation in the event.
+    """
+
+    wire_name: ClassVar[str]
+
+    def __init_subclass__(cls, wire_name: str | None = None) -> None:
+        super().__init_subclass__()
+        dataclass(frozen=True, repr=False)(cls)  # The arguments can contain passwords.
+        if wire_name is not None:
+            cls.wire_name = wire_name
+
+    @classmethod
+    def deserialize_response(cls, data: object) -> ResponseT:
+        """Convert a JSON value to the type of the response. Raise MalformedRecord if it does not fit."""
+        (response_type,) = get_args(cls.__orig_bases__[0])  # type: ignore[attr-defined]
+        response: ResponseT = from_json_value(response_type, data, f"the response to {cls.__name__}")
+        return response
+
+    @classmethod
+    def route_to(cls, handler: Callable[[_ContextT, Self], ResponseT]) -> Route[_ContextT]:
+        """Pair this operation with its handler, which must accept the request and return the declared response."""
+        return Route(cls, handler)
+
+
+@dataclass(frozen=True)
+class Route(Generic[_ContextT]):
+    """An operation and its handler. The handler receives the context of the invocation and the request."""
+
+    operation: type[Operation[Any]]
+    handler: Callable[[_ContextT, Any], Any]
+
+
+def index_routes(*routes: Route[_ContextT]) -> dict[str, Route[_ContextT]]:
+    """Return the routes by the wire names of their operations."""
+    return {route.operation.wire_name: route for route in routes}
