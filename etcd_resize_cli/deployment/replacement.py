@@ -12,7 +12,7 @@ from etcd_resize.errors import Missing
 from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, StoredSettings
 from etcd_resize.model.serialization import from_dict, parse_json_object
-from etcd_resize.planning.replacement import build_replacement_parameter
+from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError

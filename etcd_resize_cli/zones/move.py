@@ -12,7 +12,7 @@ from rich.console import Console
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
-from etcd_resize.planning.replacement import format_healing_token_prefix
+from etcd_resize.planning.replacement.healing import format_healing_token_prefix
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_watcher import poll_until

@@ -25,7 +25,7 @@ from etcd_resize.model.adoption import REMOVE_ACTION
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MEMBER_NUMBERS
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.replacement import build_replacement_parameter
+from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.deployment.versions import plan_upgrade_steps
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_instance

@@ -16,20 +16,24 @@ from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
-from etcd_resize.planning.replacement import (
+from etcd_resize.planning.replacement.healing import (
     FAILED_ZONE_CAUSE,
-    REFRESH_PARAMETER,
     HealingState,
+    compute_current_outages,
+    format_healing_token_prefix,
+    plan_healing,
+)
+from etcd_resize.planning.replacement.markers import build_replacement_parameter
+from etcd_resize.planning.replacement.refresh import (
     RefreshState,
     build_refresh_record,
-    build_replacement_parameter,
-    compute_current_outages,
-    find_self_update_problem,
-    format_healing_token_prefix,
     has_refresh_failed,
     is_in_refresh_window,
-    plan_healing,
     plan_refresh,
+)
+from etcd_resize.planning.replacement.self_update import (
+    REFRESH_PARAMETER,
+    find_self_update_problem,
     wait_if_stack_busy,
 )
 

@@ -12,7 +12,7 @@ import logging
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.planning.replacement import STABLE_STACK_STATUSES
+from etcd_resize.planning.replacement.self_update import STABLE_STACK_STATUSES
 
 IDLE_STACK_STATUSES = frozenset(
     {*STABLE_STACK_STATUSES, "UPDATE_ROLLBACK_COMPLETE", "IMPORT_ROLLBACK_COMPLETE"}

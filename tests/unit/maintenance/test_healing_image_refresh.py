@@ -16,7 +16,7 @@ from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import RefreshRecord, StackDescription
-from etcd_resize.planning.replacement import is_in_refresh_window
+from etcd_resize.planning.replacement.refresh import is_in_refresh_window
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems

@@ -18,7 +18,7 @@ from etcd_resize.model.records import (
     ReplacementMarkers,
     StackDescription,
 )
-from etcd_resize.planning.replacement import (
+from etcd_resize.planning.replacement.markers import (
     OPPOSITE_MARKER,
     compute_next_markers,
     format_replace_all_output,

@@ -34,7 +34,7 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.causes import find_partition
-from etcd_resize.planning.replacement import is_newer_image
+from etcd_resize.planning.replacement.refresh import is_newer_image
 
 
 def build_report(observed: Observations) -> HealthCheck:

@@ -15,7 +15,7 @@ from etcd_resize.model.records import (
     is_nested_stack,
     parse_stack_name,
 )
-from etcd_resize.planning.replacement import (
+from etcd_resize.planning.replacement.markers import (
     compute_initial_markers,
     compute_next_markers,
     format_replace_all_output,

@@ -1,0 +1,1 @@
+"""Decide which members an update replaces, and when the stack replaces members automatically."""

@@ -1,0 +1,250 @@
+"""Decide when the stack restarts or replaces a dead member. This module does no I/O.
+
+To heal a dead member, its instance is first started or rebooted once, because it still has the data. If that does
+not help in time, the stack updates itself to replace the member, with the checks and the rollback of any other
+update. Healing requires a quorum without the dead member. It never moves a member to another availability zone, and
+it waits while the member's zone is known to have failed, because the update would fail and delay the user's move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from etcd_resize.model.instances import TERMINATED, Ec2Status
+from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.plan import (
+    Plan,
+    RebootInstance,
+    ReplaceMember,
+    StartInstance,
+    Step,
+    Wait,
+)
+from etcd_resize.model.records import (
+    Outage,
+    Outages,
+    StackDescription,
+)
+from etcd_resize.planning.replacement.self_update import (
+    find_self_update_problem,
+)
+from etcd_resize.planning.rules import (
+    format_member_labels,
+    judge_restart,
+    refuse_if_alarm,
+    refuse_if_downgrade_enabled,
+    wait_if_learner_pending,
+    wait_if_no_quorum,
+)
+from etcd_resize.planning.safety import (
+    Risk,
+)
+
+HEALING_GRACE_SECONDS = 120.0
+"""How long a member must be unhealthy before healing starts. This is longer than an election or a restart of etcd
+takes."""
+MAX_OBSERVATION_GAP_SECONDS = 300.0
+"""If the cluster has not been observed for this long, earlier outages are discarded, because the members may have
+recovered in between."""
+CAPACITY_RETRY_SECONDS = 300.0
+"""How long healing waits before it repeats a start for which EC2 had no capacity."""
+FAILED_ZONE_CAUSE = "zone"
+"""The cause of a wait for a zone that has an outage or no capacity."""
+
+
+@dataclass(frozen=True)
+class HealingState:
+    """The input of ``plan_healing``, as observed at one point in time."""
+
+    now: float
+    view: ClusterView
+    managed_members: tuple[DesiredMember, ...]
+    """The members of this stack."""
+    instances: Mapping[str, Ec2Status]
+    """EC2's status of each instance, by instance ID."""
+    outages: Mapping[str, Outage]
+    """The outage of each member that is down, by instance ID."""
+    stack: StackDescription
+    snapshot_age_ratio: float | None = None
+    """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
+    if there is no maximum."""
+    failed_zones: frozenset[str] = frozenset()
+    """The availability zones that EC2 is known to report as impaired or unavailable."""
+
+    def lacks_capacity(self, desired: DesiredMember) -> bool:
+        """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
+        outage = self.outages.get(desired.instance)
+        return bool(outage and outage.no_capacity_at) and self.instances[desired.instance].state == "stopped"
+
+
+def format_healing_token_prefix(member: str) -> str:
+    """Return the prefix of the ``ClientRequestToken`` of a stack update that replaces this dead member."""
+    return f"heal-{member}-"
+
+
+def compute_current_outages(
+    now: float, view: ClusterView, members: Iterable[DesiredMember], previous: Outages
+) -> Outages:
+    """Return an outage record for each member that is unhealthy now.
+
+    An ongoing outage keeps its record from ``previous``, unless that observation is too old. ``previous`` is
+    returned unchanged while it is impossible to tell which members are down.
+    """
+    if _wait_if_health_uncertain(view):
+        return previous
+    known_outages = (
+        {outage.instance: outage for outage in previous.members}
+        if now - previous.observed_at < MAX_OBSERVATION_GAP_SECONDS
+        else {}
+    )
+    down = [
+        desired.instance
+        for desired in members
+        if (member := view.find_member_by_url(desired.identity.peer_url)) and not member.health.serving
+    ]
+    return (
+        Outages(tuple(known_outages.get(instance, Outage(instance, now)) for instance in down), now)
+        if down
+        else Outages()
+    )
+
+
+def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
+    """Plan to restart or replace the instances of unhealthy members.
+
+    An instance that AWS has scheduled to be stopped is also replaced. The plan is empty if no member is affected.
+    ``replace_after_seconds`` is how long a member must be down before it is replaced.
+    """
+    goal = "heal the cluster"
+    uncertainty = _wait_if_health_uncertain(healing.view)
+    members = [
+        managed
+        for managed in healing.managed_members
+        if healing.view.find_member_by_url(managed.identity.peer_url)
+    ]
+    down = [member for member in members if member.instance in healing.outages]
+    affected = down or [
+        member for member in members if healing.instances[member.instance].scheduled_stop_date
+    ]
+    if not (affected or uncertainty):
+        return Plan(goal)
+    if healing.stack.status.endswith("_IN_PROGRESS"):
+        return Plan(goal, (Wait("busy", f"the stack is being changed ({healing.stack.status})"),))
+    if uncertainty:
+        return Plan(goal, (uncertainty,))
+    restarts = tuple(step for desired in down if (step := _plan_instance_restart(healing, desired)))
+    return Plan(goal, restarts or (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
+
+
+def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
+    """Return a ``Wait`` step if it is impossible to tell which members are down, or otherwise None.
+
+    A member that does not respond to the Lambda function may still be reachable for all other members. The function
+    therefore requires responses from the leader and from enough of its followers to form a quorum, which proves
+    that the cluster needs no other member.
+    """
+    leader = view.leader
+    if leader and leader.health.serving:
+        others = [
+            voter for voter in view.voters if not (voter.health.serving and voter.health.leader == leader.id)
+        ]
+        if judge_restart(view, *others).risk == Risk.NONE:
+            return None
+    reason = (
+        "the function does not reach the leader and a majority of the members, so it cannot tell which ones are down:"
+        " check the network"
+    )
+    return wait_if_no_quorum(view) or Wait("unclear", reason)
+
+
+def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Step | None:
+    """Return the step that starts or reboots the instance of an unhealthy member.
+
+    Return None during the grace period, after one attempt in the same outage, or if the instance is neither stopped
+    nor running. A start for which EC2 had no capacity does not count as an attempt.
+    """
+    outage, state = healing.outages[desired.instance], healing.instances[desired.instance].state
+    if healing.lacks_capacity(desired):
+        return (
+            StartInstance(desired) if healing.now - outage.no_capacity_at >= CAPACITY_RETRY_SECONDS else None
+        )
+    if outage.restart_attempted or healing.now - outage.started_at < HEALING_GRACE_SECONDS:
+        return None
+    if state == "stopped":
+        return StartInstance(desired)
+    return RebootInstance(desired) if state == "running" else None
+
+
+def _plan_member_replacement(
+    healing: HealingState, desired: DesiredMember, replace_after_seconds: float
+) -> Step:
+    """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
+    return (
+        _wait_if_zone_failed(healing, desired)
+        or _wait_if_replacement_unsafe(healing.view, desired)
+        or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
+        or _wait_if_stack_blocked_or_snapshot_stale(healing, desired)
+        or ReplaceMember(desired)
+    )
+
+
+def _wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the member's zone has an outage or no capacity, so that a launch would fail there."""
+    zone = healing.instances[desired.instance].zone
+    if zone in healing.failed_zones:
+        cause = f"AWS reports that the zone {zone} has failed"
+    elif healing.lacks_capacity(desired):
+        cause = f"EC2 has no capacity in the zone {zone}"
+    else:
+        return None
+    reason = (
+        f"{cause}, so {desired.name} is not replaced there: move it with etcd-resize replace --zone, or wait"
+    )
+    return Wait(FAILED_ZONE_CAUSE, reason)
+
+
+def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if another voter is unhealthy, an alarm is active, or a learner exists.
+
+    Members are replaced one at a time, so ``desired`` must be the only member with a problem.
+    """
+    affected_member, name = view.find_member_by_url(desired.identity.peer_url), desired.name
+    if other_unhealthy := [
+        member for member in view.voters if member != affected_member and not member.health.serving
+    ]:
+        labels = format_member_labels(other_unhealthy)
+        reason = f"{labels} must be healthy before {name} is replaced: start it, or replace both yourself"
+        return Wait("others", reason)
+    blocked = refuse_if_alarm(view) or refuse_if_downgrade_enabled(view) or wait_if_learner_pending(view)
+    return Wait("cluster", blocked.reason) if blocked else None
+
+
+def _wait_if_outage_too_short(
+    healing: HealingState, desired: DesiredMember, replace_after_seconds: float
+) -> Wait | None:
+    """Return a ``Wait`` step if the member has been unhealthy for less than ``replace_after_seconds``.
+
+    Return None if the member's instance has been terminated. Also return None for a healthy member, which is
+    replaced because AWS will stop its instance.
+    """
+    outage = healing.outages.get(desired.instance)
+    if (
+        not outage
+        or healing.instances[desired.instance].state == TERMINATED
+        or healing.now - outage.started_at >= replace_after_seconds
+    ):
+        return None
+    description = (
+        f"{desired.name} has not been healthy for {(healing.now - outage.started_at) // 60:.0f} minutes"
+    )
+    return Wait("outage", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
+
+
+def _wait_if_stack_blocked_or_snapshot_stale(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the stack cannot update itself, or if the newest snapshot is too old."""
+    if reason := find_self_update_problem(healing.stack):
+        return Wait("stack", str(reason))
+    if healing.snapshot_age_ratio is not None and healing.snapshot_age_ratio > 1:
+        return Wait("snapshot", f"the newest snapshot is too old to replace {desired.name}")
+    return None

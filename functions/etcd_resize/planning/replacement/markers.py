@@ -1,0 +1,106 @@
+"""Decide which members a stack update replaces. This module does no I/O.
+
+The nested stack of each member has a replacement marker, ``blue`` or ``green``, and replaces the member when the
+marker changes. Users request a replacement by changing ``Members`` or ``Replace1`` to ``Replace7``. The stack
+requests one by setting a new ``AutomaticReplacement``. Because these are separate parameters, a deployment with the
+values from a user's parameter file does not undo an automatic replacement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from etcd_resize.model.records import (
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    MEMBER_NUMBERS,
+    AutomaticReplacement,
+    ReplacementMarkers,
+)
+
+OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
+
+
+def compute_next_markers(
+    previous: ReplacementMarkers, parameters: tuple[str, ...], automatic: AutomaticReplacement
+) -> ReplacementMarkers:
+    """Compute the members' blue/green markers after a stack update. Flipping a marker replaces the member.
+
+    A member's marker is flipped if its entry in ``parameters`` has changed, or if ``automatic`` includes the
+    member. ``automatic`` counts only if its sequence number is higher than that of all earlier automatic
+    replacements.
+    """
+    replaced = {
+        number for number in MEMBER_NUMBERS if parameters[number - 1] != previous.parameter_values[number - 1]
+    }
+    if automatic.number > previous.last_automatic_number:
+        replaced |= {*(automatic.members or MEMBER_NUMBERS)}
+    current = tuple(
+        OPPOSITE_MARKER[marker] if number in replaced else marker
+        for number, marker in enumerate(previous.current, 1)
+    )
+    return ReplacementMarkers(current, parameters, max(previous.last_automatic_number, automatic.number))
+
+
+def build_replacement_parameter(
+    parameters: Mapping[str, str], markers: ReplacementMarkers, members: Iterable[int] = ()
+) -> dict[str, str]:
+    """Build a new value for the stack parameter ``AutomaticReplacement``, which triggers a replacement.
+
+    Return a mapping from the parameter's name to the value. ``members`` contains the numbers of the members to
+    replace, or is empty to replace all members.
+
+    ``parameters`` and ``markers`` are the stack's current values. Both are needed because the markers have the
+    higher sequence number after a rollback, or after a deployment with old parameters.
+    """
+    last_number = AutomaticReplacement.parse(parameters.get(AUTOMATIC_REPLACEMENT_PARAMETER, "")).number
+    return {
+        AUTOMATIC_REPLACEMENT_PARAMETER: str(
+            AutomaticReplacement(max(last_number, markers.last_automatic_number) + 1, tuple(members))
+        )
+    }
+
+
+def compute_initial_markers(
+    parameters: tuple[str, ...], automatic: AutomaticReplacement, existing: Mapping[int, str]
+) -> ReplacementMarkers:
+    """Compute the members' blue/green replacement markers for a stack that has not stored any yet.
+
+    ``existing`` maps the number of each existing member to its marker. These members keep their markers, so that
+    none of them is replaced. The other members get the markers that releases before 0.5 derived from the
+    parameters.
+    """
+    current = tuple(
+        existing.get(number, "blue" if len({*values.split()}) == 1 else "green")
+        for number, values in enumerate(parameters, 1)
+    )
+    return ReplacementMarkers(current, parameters, automatic.number)
+
+
+def roll_back_markers(latest: ReplacementMarkers, previous: ReplacementMarkers) -> ReplacementMarkers:
+    """Return the members' blue/green replacement markers from before a stack update that is rolled back.
+
+    The highest sequence number is kept, so that the update's automatic replacement is not treated as new again.
+    """
+    return ReplacementMarkers(
+        previous.current,
+        previous.parameter_values,
+        max(latest.last_automatic_number, previous.last_automatic_number),
+    )
+
+
+def format_replace_one_output(parameters: tuple[str, ...], size: int) -> str:
+    """Format the stack output ``ReplaceOne``, such as ``Replace1=green Replace2=green``.
+
+    Each entry is the parameter assignment with which a user can replace one member.
+    """
+    flipped = (OPPOSITE_MARKER[values.split()[1]] for values in parameters[:size])
+    return " ".join(f"Replace{number}={marker}" for number, marker in enumerate(flipped, 1))
+
+
+def format_replace_all_output(parameters: tuple[str, ...], size: int) -> str:
+    """Format the stack output ``ReplaceAll``, such as ``Members=green``.
+
+    The output is the parameter assignment with which a user can replace all members.
+    """
+    flipped = [OPPOSITE_MARKER[values.split()[0]] for values in parameters]
+    return "Members=" + (flipped[0] if len({*flipped[:size]}) == 1 else ",".join(flipped))

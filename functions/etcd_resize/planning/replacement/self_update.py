@@ -1,0 +1,61 @@
+"""Decide whether the stack can update itself to replace members. This module does no I/O."""
+
+from __future__ import annotations
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.plan import (
+    Wait,
+)
+from etcd_resize.model.records import (
+    StackDescription,
+)
+
+STABLE_STACK_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE")
+"""The statuses of a stack whose last operation has succeeded."""
+REFRESH_PARAMETER = "RefreshDays"
+"""The stack parameter that enables the automatic refresh of all members."""
+HEAL_AFTER_MINUTES_CHOICES = (5, 10, 15, 20, 30, 45, 60, 120, 240, 480, 1440)
+"""The values that the template accepts for HealAfterMinutes, in addition to 0."""
+MAX_REFRESH_DAYS = 365
+
+
+def find_self_update_problem(
+    stack: StackDescription, parameter_name: str = "HealAfterMinutes"
+) -> Problem | None:
+    """Return the problem that prevents this stack from updating itself to replace members, or None.
+
+    ``parameter_name`` is the parameter that enables the automatic replacement. The suggested command sets that
+    parameter to its next allowed value, because an update must change something, and this change affects no member.
+    """
+    value = int(stack.parameters.get(parameter_name, "0"))
+    allowed_values = (
+        range(1, MAX_REFRESH_DAYS + 1) if parameter_name == REFRESH_PARAMETER else HEAL_AFTER_MINUTES_CHOICES
+    )
+    next_value = next((candidate for candidate in allowed_values if candidate > value), allowed_values[-2])
+    update_command = f"etcd-resize deploy {parameter_name}={next_value}"
+    consequence = "so no member is replaced automatically"
+    if stack.parent:
+        return Problem(
+            "stack", f"the stack is nested in another one, {consequence}", f"set {parameter_name}=0"
+        )
+    if not stack.role:
+        remedy = f"run etcd-resize role, then change {parameter_name} with etcd-resize deploy"
+        return Problem(
+            "stack",
+            f"the stack has no service role, {consequence}",
+            remedy,
+            f"etcd-resize role && {update_command}",
+        )
+    if stack.status not in STABLE_STACK_STATUSES and not stack.status.endswith("_IN_PROGRESS"):
+        text = f"the last update of the stack failed ({stack.status}), {consequence} until an update succeeds"
+        return Problem(
+            "stack", text, f"correct its cause and repeat it, or change only {parameter_name}", update_command
+        )
+    return None
+
+
+def wait_if_stack_busy(stack: StackDescription) -> Wait | None:
+    """Return a wait step if an operation on the stack is in progress."""
+    if not stack.status.endswith("_IN_PROGRESS"):
+        return None
+    return Wait("busy", f"the stack is being changed ({stack.status})")
