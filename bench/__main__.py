@@ -16,7 +16,7 @@ from rich.console import Console
 
 from bench.commands import measure_resize_commands
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
-from bench.page import render_tables
+from bench.page import render_analysis, render_tables
 from bench.restore import measure_restores
 from bench.results import (
     STACK_METHOD,
@@ -74,7 +74,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(GROWTH_LINE.format(**growth))
         output = save_result()
     shutil.rmtree(folder)
-    for table in render_tables(output).values():
+    for table in (*render_tables(output).values(), render_analysis(output)):
         console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     echo(f"written: {options.result}")
     rows = (*output["growths"], *output["restores"], output["commands"])

@@ -28,18 +28,14 @@ GROWTH_TABLE_MARKER, END_MARKER = (
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
 PROFILE_CELL = "{seconds:.1f} ({function_cpu_seconds:.1f}, {server_cpu_seconds:.1f})"
-GOALS_TEXT = (
-    f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the"
-    " median of its longest writes is not above the script's."
-)
 GROWTH_TABLE_HEADER = (
     "data",
     "growths",
     "script, s",
     "stack, s",
+    "ratio",
     "longest write, script, s",
     "longest write, stack, s",
-    "goals reached",
 )
 
 
@@ -50,20 +46,14 @@ def render_growth_table(result: Mapping[str, Any]) -> list[str]:
             f"{row['megabytes']} MB",
             str(row["rounds"]),
             f"{row['script_seconds']:.1f}",
-            f"**{row['stack_seconds']:.1f}**",
+            f"{row['stack_seconds']:.1f}",
+            f"**{row['stack_seconds'] / row['script_seconds']:.2f}**",
             f"{row['script_write']:.2f} (at most {row['script_longest_write']:.2f})",
-            f"**{row['stack_write']:.2f}** (at most {row['stack_longest_write']:.2f})",
-            "yes" if row["reached"] else "no",
+            f"{row['stack_write']:.2f} (at most {row['stack_longest_write']:.2f})",
         )
         for row in result["growths"]
     ]
-    comparisons = [
-        f"In the same run, release {release} took {row[f'{release}_seconds']:.1f} s with {row['megabytes']} MB, and"
-        f" its longest write {row[f'{release}_write']:.2f} s."
-        for row in result["growths"]
-        for release in row["releases"]
-    ]
-    return [*_render_table(result, GROWTH_TABLE_HEADER, rows, GOALS_TEXT), *comparisons]
+    return _render_table(result, GROWTH_TABLE_HEADER, rows)
 
 
 def render_command_table(result: Mapping[str, Any]) -> list[str]:
@@ -73,19 +63,16 @@ def render_command_table(result: Mapping[str, Any]) -> list[str]:
         (f"`{tool}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
         for tool, row in commands["ways"].items()
     ]
-    goal = f"sam takes **{commands['ratio']:.2f}** times as long. The goal is at most {MAX_SAM_TO_COMMAND_RATIO:g}."
-    return _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
+    table = _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows)
+    return [*table, "", f"sam takes **{commands['ratio']:.2f}** times as long."]
 
 
 def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
-    """Return Markdown tables that compare ``etcd-resize restore`` with a bare script, and with Lambda's limits.
-
-    The last table is the profile of the steps.
-    """
+    """Return Markdown tables that compare ``etcd-resize restore`` with a bare script, and with Lambda's limits."""
     restores = result["restores"]
     header = (
         *("data", "rounds", "down with the script, s", "down with the command, s"),
-        *("ratio", "goal reached", "whole command, s"),
+        *("ratio", "whole command, s"),
     )
     rows = [
         (
@@ -94,21 +81,44 @@ def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
             f"{row['script_seconds']:.1f}",
             f"{row['downtime_seconds']:.1f}",
             f"**{row['downtime_seconds'] / row['script_seconds']:.2f}**",
-            "yes" if row["reached"] else "no",
             f"{row['stack_seconds']:.1f}",
         )
         for row in restores
     ]
-    goal = f"The goal is that the command keeps etcd down at most {MAX_RESTORE_RATIO:g} times as long as the script."
-    if missed := [f"{row['megabytes']} MB" for row in restores if not row["reached"]]:
-        goal += f" **It is not reached with {' and '.join(missed)}.**"
-    return [
-        *_render_table(result, header, rows, goal),
-        "",
-        *_render_lambda_usage_table(restores),
-        "",
-        *_render_profile_table(restores),
+    return [*_render_table(result, header, rows), "", *_render_lambda_usage_table(restores)]
+
+
+def render_analysis(result: Mapping[str, Any]) -> list[str]:
+    """Return the lines that only ``make bench`` prints: the restore's steps, earlier releases, and missed goals."""
+    growths, restores, commands = (
+        result.get("growths", ()),
+        result.get("restores", ()),
+        result.get("commands"),
+    )
+    lines = [*_render_profile_table(restores), ""] if restores else []
+    lines += [
+        f"In the same run, release {release} took {row[f'{release}_seconds']:.1f} s with {row['megabytes']} MB, and"
+        f" its longest write {row[f'{release}_write']:.2f} s."
+        for row in growths
+        for release in row["releases"]
     ]
+    lines += [
+        f"Goal missed with {row['megabytes']} MB: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long"
+        " as the script, and the median of its longest writes is not above the script's."
+        for row in growths
+        if not row["reached"]
+    ]
+    lines += [
+        f"Goal missed with {row['megabytes']} MB: a restore keeps etcd down at most {MAX_RESTORE_RATIO:g} times as"
+        " long as the script."
+        for row in restores
+        if not row["reached"]
+    ]
+    if commands and not commands["reached"]:
+        lines.append(
+            f"Goal missed: sam takes at most {MAX_SAM_TO_COMMAND_RATIO:g} times as long as etcd-resize."
+        )
+    return lines
 
 
 def _render_lambda_usage_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -148,14 +158,12 @@ def format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[st
 
 
 def _render_table(
-    result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]], goal: str
+    result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]]
 ) -> list[str]:
     return [
         f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
         "",
         *format_rows(header, rows),
-        "",
-        goal,
     ]
 
 

@@ -232,7 +232,7 @@ def _describe_flaky_faults(run: dict[str, Any]) -> str:
         for row in run["faults"]
         if row["held"] and row["name"] in run.get("once_failed", ())
     ]
-    return f"\n  {len(names)} of them passed only when repeated: {', '.join(names)}." if names else ""
+    return f"\n  Known to be flaky: {', '.join(names)}." if names else ""
 
 
 def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:

@@ -12,6 +12,7 @@ from bench.page import (
     GROWTH_TABLE_MARKER,
     PAGE_FILE,
     RESTORE_TABLE_MARKER,
+    render_analysis,
     render_growth_table,
     render_tables,
     replace_between_markers,
@@ -61,12 +62,16 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
         *build_measurements(STACK_METHOD, (21, 0.4), megabytes=2000),
         *build_measurements("0.7.0", (30, 0.6), megabytes=2000),
     ]
-    page_lines = render_growth_table(
-        summarize_growth_measurements(growths) | {"day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
-    )
-    row = "| 2000 MB | 1 | 20.0 | **21.0** | 1.50 (at most 1.50) | **0.40** (at most 0.40) | yes |"
-    assert row in page_lines
-    assert "release 0.7.0 took 30.0 s with 2000 MB, and its longest write 0.60 s" in page_lines[-1]
+    result = summarize_growth_measurements(growths) | {
+        "day": "2026-12-20",
+        "machine": "2 cores",
+        "etcd": "3.6.17",
+    }
+    page_lines = render_growth_table(result)
+    row = "| 2000 MB | 1 | 20.0 | 21.0 | **1.05** | 1.50 (at most 1.50) | 0.40 (at most 0.40) |"
+    assert page_lines[-1] == row
+    (comparison,) = render_analysis(result)
+    assert "release 0.7.0 took 30.0 s with 2000 MB, and its longest write 0.60 s" in comparison
     page = PAGE_FILE.read_text(encoding="utf-8")
     written = replace_between_markers(page, page_lines)
     assert row in written
@@ -83,6 +88,7 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
         ]
     )
     assert commands["reached"] is reached
+    assert bool(render_analysis({"commands": commands})) is not reached
     run_details = {"commands": commands, "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
     ((marker, table),) = render_tables(summarize_growth_measurements([]) | run_details).items()
     page = PAGE_FILE.read_text(encoding="utf-8")
@@ -94,8 +100,8 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
 @pytest.mark.parametrize(
     ("seconds", "figures"),
     [
-        (6.4, "6.4 | 8.0 | **1.25** | yes | 16.0"),
-        (6.3, "6.3 | 8.0 | **1.27** | no | 16.0"),
+        (6.4, "6.4 | 8.0 | **1.25** | 16.0"),
+        (6.3, "6.3 | 8.0 | **1.27** | 16.0"),
     ],
 )
 def test_restore_goal_applies_to_the_downtime_and_a_miss_is_reported(seconds: float, figures: str) -> None:
@@ -111,9 +117,10 @@ def test_restore_goal_applies_to_the_downtime_and_a_miss_is_reported(seconds: fl
         {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
     ).items()
     assert f"| 2000 MB | 1 | {figures} |" in lines
-    assert ("It is not reached with 2000 MB." in "".join(lines)) is ("no" in figures)
+    analysis = render_analysis({"restores": restores})
+    assert ("Goal missed with 2000 MB" in analysis[-1]) is ("1.27" in figures)
     assert "| 2000 MB | 10.0 | 35 | 130 |" in lines
-    assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in lines
+    assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in analysis
     assert marker == RESTORE_TABLE_MARKER
     assert marker in PAGE_FILE.read_text(encoding="utf-8")
 
