@@ -187,8 +187,7 @@ Parameters:
     AllowedValues: ['', 'on', 'off']
     Description: >-
       With on, the members have public IPv4 addresses, and with off they have none. A change replaces no member. If this is
-      empty, the members have none, unless release 0.4 or earlier created the stack. In that case, they keep the addresses
-      that their subnets assign.
+      empty, the members have none, unless the release that created the stack gave them some.
   ClientCidr:
     Type: String
     Default: ''
@@ -247,7 +246,7 @@ Parameters:
   TlsGeneration:
     Type: String
     Default: ''
-    Description: This has no effect. It exists for templates that were written for release 0.2.
+    Description: This has no effect. It is accepted so that older templates keep working.
   ClientCertAuth:
     Type: String
     Default: 'on'
@@ -485,8 +484,8 @@ Parameters:
     ConstraintDescription: must be a number of megabytes from 512 to 10240 without a unit, like 1024, or empty
     Description: >-
       The memory of the snapshot check function in MB, from 512 to 10240. If a snapshot needs more, the failed check names a
-      value to set. If this is empty, the function gets 512, because many new AWS accounts allow no more. If release 0.6 or
-      earlier created the stack, it keeps 3008.
+      value to set. If this is empty, the function gets 512, because many new AWS accounts allow no more. An existing stack
+      keeps the default of the release that created it.
   SnapshotCopyBucket:
     Type: String
     Default: ''

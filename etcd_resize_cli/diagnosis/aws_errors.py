@@ -68,7 +68,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("kms:UpdateKeyDescription",),
-        "Release 0.3 did not allow another `ClusterName`. Run `aws cloudformation continue-update-rollback"
+        "The stack's release does not allow another `ClusterName`. Run `aws cloudformation continue-update-rollback"
         " --stack-name etcd --resources-to-skip CertificatesKey`, and leave `ClusterName` as it was.",
     ),
     Advice(
@@ -96,8 +96,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Rate exceeded", "PriorRequestNotComplete", "still processing a prior request"),
-        "AWS limits the rate of changes. Deploy again. If you replaced all members of a stack that release 0.4 or"
-        " earlier created, replace one at a time instead, as with `etcd-resize replace etcd-1`.",
+        "AWS limits the rate of changes. Deploy again. If a replacement of all members keeps failing in this way,"
+        " replace one member at a time instead, as with `etcd-resize replace etcd-1`.",
     ),
     Advice(
         ("not supported in your requested Availability Zone",),

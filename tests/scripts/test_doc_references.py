@@ -1,20 +1,22 @@
-"""Check that the references of the commands and the stack outputs agree with the code."""
+"""Check that the references of the commands, the stack outputs and the metrics agree with the code."""
 
 from __future__ import annotations
 
+import inspect
 import re
 from dataclasses import fields
 from typing import Any
 
 import pytest
 
+from etcd_resize.maintenance.report import metrics
 from etcd_resize.model.client_registry import IssuedCertificate
 from etcd_resize.model.report import HEALTHY, HealthReport, MemberFigures, ReportedMember
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.cluster_list import ClusterRow
 from etcd_resize_cli.diagnosis.json_status import build_status_document
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.manual import extract_section
+from etcd_resize_cli.manual import extract_section, load_manual
 from scripts.pages import commands, outputs
 
 COMMANDS_PAGE = commands.PAGE_FILE.read_text(encoding="utf-8")
@@ -51,3 +53,11 @@ def test_each_field_of_the_health_report_is_described() -> None:
 )
 def test_each_field_of_a_printed_record_is_described(anchor: str, record: Any) -> None:
     assert {field.name for field in fields(record)} - list_documented_names(anchor) == set()
+
+
+def test_each_cloudwatch_metric_is_described() -> None:
+    published = re.findall(r'Metric\(\s*"(\w+)"', inspect.getsource(metrics))
+    page = load_manual().pages["docs/guides/monitoring.md"]
+    first_cells = re.findall(r"(?m)^\| (`.+?) \|", extract_section(page, "cloudwatch-metrics"))
+    assert published
+    assert {*re.findall(r"\w+", " ".join(first_cells))} == {*published}

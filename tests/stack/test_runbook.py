@@ -34,6 +34,9 @@ PAGE = {
     **read_command_blocks("docs/incidents/README.md"),
     **read_command_blocks("docs/incidents/after-recovery.md"),
     **read_command_blocks("docs/incidents/database-full.md"),
+    "Compact a full database by hand": read_command_blocks("docs/reference/earlier-releases.md")[
+        "Compact a full database by hand"
+    ],
     **read_command_blocks("docs/incidents/dead-member.md"),
     **read_command_blocks("docs/incidents/deleted-keys.md"),
     **read_command_blocks("docs/incidents/deleted-resources.md"),
@@ -69,7 +72,7 @@ EXPECTED_OUTPUT = {
     "Failed deployment": "Nothing has failed.",
     "Dead member": UPDATE_COMPLETE_OUTPUT,
     "Database full (NOSPACE)": "etcd is fine",
-    "Shrink the data": "Finished defragmenting etcd member",
+    "Compact a full database by hand": "Finished defragmenting etcd member",
     "Defragment": "etcd-3",
     "Availability zone outage": UPDATE_COMPLETE_OUTPUT,
     "Replace dead members automatically": UPDATE_COMPLETE_OUTPUT,

@@ -1,4 +1,8 @@
-"""Complete the record of a recovery that release 0.5 or 0.6 has stored. This module does no I/O."""
+"""Complete the record of a recovery that release 0.5 or 0.6 has stored. This module does no I/O.
+
+Release 0.6 ignores the phase and reads older fields, so later releases write those, too. If release 0.6 wrote the
+record last, the phase is derived from them.
+"""
 
 from __future__ import annotations
 

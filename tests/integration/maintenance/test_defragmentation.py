@@ -35,7 +35,9 @@ QUOTA_BYTES = 4 * 1024 * 1024
 LARGE_VALUE = "x" * 500_000
 
 
-(NO_SPACE_COMMANDS,) = read_command_blocks("docs/incidents/database-full.md")["Shrink the data"]
+(NO_SPACE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
+    "Compact a full database by hand"
+]
 
 
 def test_full_database_accepts_writes_after_the_documented_commands(
