@@ -16,6 +16,10 @@ The following special cases cannot be separated. Each is a branch of code that c
   ``repair.confirmation`` and ``repair.recovery`` work without a recovery preview.
   ``cloud.report_parser`` parses the messages in a health report.
 - Release 0.6 and earlier: ``access.client_certificates`` treats the state of authentication as unknown.
+- Release 0.8 and earlier: ``cloud.dns_records`` deletes records in a separate change, which the old operators' policy
+  denies. ``diagnosis.checks.members`` detects an outdated ``EtcdVersion`` itself. ``diagnosis.checks.ownership`` and
+  ``subcommands.restore`` recognize a stack that has disowned its cluster.
+- All releases: ``manual`` accepts the paths of pages that have moved.
 - Any release that lacks a feature: ``cloud.stacks``, ``deployment.terraform`` and ``diagnosis.prefixes`` ask the user
   to deploy the current release first.
 """

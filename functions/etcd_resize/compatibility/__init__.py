@@ -29,7 +29,8 @@ Release 0.4 and earlier:
 - ``certificates.authority`` replaces a shared client certificate that has a common name.
 - ``handlers.network`` keeps the public addresses of existing members.
 - ``planning.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
-- ``resources.settings.markers`` and ``planning.replacement`` derive the replacement markers, which were not stored.
+- ``resources.settings.markers`` and ``planning.replacement.markers`` derive the replacement markers, which were not
+  stored.
 - ``instance.agent`` tolerates a negative exit count, and ``instance.instance_files`` ignores ineffective options.
 - ``planning.recovery.plans`` refuses to recover instances that have no command to stop etcd.
 - ``etcd.proxy_operations`` omits the argument ``alarm``, which the old proxy function does not know.
@@ -48,6 +49,21 @@ Release 0.6 and earlier:
 - ``instance.agent`` sends unsigned commands to old agents, and ``instance.agent_status`` parses their status. For
   them, every command contains a certificate and the revocation list, and new CAs come with a voucher.
 - ``planning.clients`` keeps the revocation list short enough for old agents.
+
+Release 0.7 and earlier:
+
+- ``engine.ca_import`` records that the members with which this release has joined a cluster accept peers of any name.
+- ``etcd.proxy_operations`` omits the argument ``required_index``, which the old proxy function rejects.
+- ``handlers.network`` accepts a template without the property ``SubnetIds``.
+- ``model.report`` infers from a member's version that it has answered.
+
+Release 0.8 and earlier:
+
+- ``handlers.network`` keeps the physical ID of ``Custom::EtcdNames``, so that the cleanup of the update does not
+  delete the DNS records.
+- ``model.records`` lists a member in ``dns_names`` only once the template does. The update from this release therefore
+  withdraws no address, which its function could not publish again in a rollback.
+- ``engine.new_members`` completes stored settings that lack the name and the architecture of the image.
 
 All releases:
 
