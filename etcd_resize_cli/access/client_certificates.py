@@ -12,12 +12,13 @@ from argparse import Namespace
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
-from etcd_resize.model.client_registry import CLIENT_EVENT_KEY, SHARED_CLIENT_NAME
+from etcd_resize.model import certificate_operations as operations
+from etcd_resize.model.client_registry import SHARED_CLIENT_NAME
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.clients import format_date
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles, connection
@@ -27,7 +28,7 @@ from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 
@@ -37,9 +38,7 @@ def run_client_command(account: Account, stack: Stack, arguments: Namespace) -> 
     application = Application(account, stack, getattr(arguments, "client", ""))
     match arguments.action:
         case "list":
-            _print_certificates(
-                application.invoke_certificate_action("list")["Certificates"], as_json=arguments.json
-            )
+            _print_certificates(application.list_certificates(), as_json=arguments.json)
         case "revoke":
             _revoke_certificates(application, only_old=arguments.old, disconnect=arguments.disconnect)
         case _:
@@ -52,29 +51,27 @@ class Application:
     def __init__(self, account: Account, stack: Stack, name: str) -> None:
         self.account, self.stack, self.name = account, stack, name
 
-    def invoke_certificate_action(self, action: str, **fields: object) -> dict[str, Any]:
-        """Ask the stack's provider Lambda function to perform a certificate action, and return its response.
+    def list_certificates(self) -> list[operations.ListedCertificate]:
+        """Return the certificates of all clients of the stack."""
+        request = operations.ListCertificates(self.stack.state_prefix, self.name)
+        return send_request(self.account, self.stack, request)["Certificates"]
 
-        The actions include ``add``, ``list``, ``renew`` and ``revoke``. Raise CommandError if the function refuses
-        the action.
-        """
-        stack = self.stack
-        event = {"stack": stack.state_prefix, "action": action, "name": self.name, **fields}
-        response = invoke_function_or_require_upgrade(
-            self.account, stack, "resize", {CLIENT_EVENT_KEY: event}
+    def _request_certificate(
+        self, action: str, *, dry_run: bool = False, kubernetes: bool = False, secret: str = ""
+    ) -> operations.Issuance:
+        """Ask the provider Lambda function to ``add`` or ``renew`` a certificate, and return its response."""
+        operation = operations.RenewCertificate if action == "renew" else operations.IssueCertificate
+        request = operation(
+            self.stack.state_prefix, self.name, dry_run, self._shared_key_checksum, kubernetes, secret
         )
-        if "Refused" in response:
-            raise CommandError(response["Refused"])
-        return response
+        return send_request(self.account, self.stack, request)
 
-    def dry_run_certificate_issuance(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
+    def dry_run_certificate_issuance(self, action: str, *, kubernetes: bool = False) -> operations.Issuance:
         """Ask the provider Lambda function for a dry run of issuing a certificate, and return its response.
 
         Raise CommandError if the function would refuse to issue the certificate.
         """
-        return self.invoke_certificate_action(
-            action, check=True, kubernetes=kubernetes, proof=self._shared_key_checksum
-        )
+        return self._request_certificate(action, dry_run=True, kubernetes=kubernetes)
 
     def choose_certificate_store(
         self, arguments: Namespace, last_secret: str = ""
@@ -106,10 +103,7 @@ class Application:
         certificate = find_certificate_of_private_key(stored)
         if certificate is None:
             return "a private key without a matching certificate, which may be that of another client"
-        owners = {
-            issued["serial"]: issued["name"]
-            for issued in self.invoke_certificate_action("list")["Certificates"]
-        }
+        owners = {issued.serial: issued.name for issued in self.list_certificates()}
         if owner := owners.get(certificate.serial):
             return "" if owner == self.name else f"the private key of the client {owner}"
         if self.name == SHARED_CLIENT_NAME and certificate.is_shared:
@@ -142,13 +136,11 @@ class Application:
             store.store_files(
                 {name: self._download_shared_file(name) for name in bundles.BUNDLE_FILE_NAMES.values()}
             )
-            self.invoke_certificate_action(action, proof=self._shared_key_checksum)
+            self._request_certificate(action)
             return f"Give the newest shared bundle to each client that has an earlier one. {store}"
         secret = store.name if isinstance(store, SecretBundle) else ""
         try:
-            response = self.invoke_certificate_action(
-                action, kubernetes=kubernetes, secret=secret, proof=self._shared_key_checksum
-            )
+            response = self._request_certificate(action, kubernetes=kubernetes, secret=secret)
         except (BotoCoreError, KeyboardInterrupt) as error:
             raise CommandError(
                 f"the function did not respond, so the key of {self.name}'s newest certificate may be lost: if"
@@ -158,7 +150,10 @@ class Application:
             store.store_files({**response["Files"], **extra_files})
         except BaseException:
             with suppress(BotoCoreError, ClientError, CommandError):
-                self.invoke_certificate_action("revoke", serial=response["Serial"])
+                request = operations.RevokeCertificates(
+                    self.stack.state_prefix, self.name, serial=response["Serial"]
+                )
+                send_request(self.account, self.stack, request)
             raise
         return f"The certificate of {self.name} is valid until {format_date(response['Expires'])}. {store}"
 
@@ -226,25 +221,25 @@ def _build_password_required_notes(name: str, authentication: str) -> list[str]:
     ]
 
 
-def _print_certificates(certificates: list[dict[str, Any]], *, as_json: bool) -> None:
-    sorted_certificates = sorted(certificates, key=lambda certificate: certificate["name"])
+def _print_certificates(certificates: list[operations.ListedCertificate], *, as_json: bool) -> None:
+    sorted_certificates = sorted(certificates, key=lambda certificate: certificate.name)
     if as_json:
-        print(json.dumps(sorted_certificates, indent=2))
+        print(json.dumps([*map(to_dict, sorted_certificates)], indent=2))
         return
     rows = [("client", "state", "expires", "authority", "serial", "")]
     for certificate in sorted_certificates:
         notes = (
-            "Kubernetes" * certificate["kubernetes"],
-            certificate["secret"] and f"secret {certificate['secret']}",
+            "Kubernetes" * certificate.kubernetes,
+            certificate.secret and f"secret {certificate.secret}",
         )
-        expiry_date, signer = format_date(certificate["expires"]), str(certificate["authorities"][0])
+        expiry_date, signer = format_date(certificate.expires), str(certificate.authorities[0])
         rows.append(
             (
-                certificate["name"],
-                certificate["state"],
+                certificate.name,
+                certificate.state,
                 expiry_date,
                 signer,
-                certificate["serial"],
+                certificate.serial,
                 ", ".join(filter(None, notes)),
             )
         )
@@ -258,8 +253,11 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
     which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
     name, console = application.name, create_console(stderr=True)
+    request = operations.RevokeCertificates(
+        application.stack.state_prefix, name, old=only_old, disconnects=disconnect
+    )
     with console.status("sending the revocation list to the members"):
-        response = application.invoke_certificate_action("revoke", old=only_old, disconnects=disconnect)
+        response = send_request(application.account, application.stack, request)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
     if unfinished := response["Unfinished"]:
         retry_hint = "\nNo member was restarted: after that, run this command again." * disconnect
@@ -279,7 +277,8 @@ def _restart_members_with_progress(application: Application, console: Console) -
     """Make the provider function restart all members, print each of its steps, and return the members' names."""
 
     def restart_members() -> list[str]:
-        return list(application.invoke_certificate_action("disconnect")["Restarted"])
+        request = operations.DisconnectClients(application.stack.state_prefix, application.name)
+        return send_request(application.account, application.stack, request)["Restarted"]
 
     try:
         watcher = StackWatcher(application.account, application.stack, console)

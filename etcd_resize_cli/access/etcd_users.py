@@ -8,17 +8,16 @@ from __future__ import annotations
 import secrets
 import sys
 from argparse import Namespace
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
+from etcd_resize.model import maintenance_operations as operations
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
 
@@ -39,17 +38,12 @@ def run_user_command(account: Account, stack: Stack, arguments: Namespace) -> No
         case "add":
             _add_user_and_print_settings(account, stack, arguments)
         case "remove":
-            _invoke_user_action(account, stack, "remove-user", user=arguments.user)
+            send_request(account, stack, operations.RemoveUser(arguments.user))
             print(f"The user {arguments.user} is removed, and can no longer read or write.")
         case "list":
             _print_users(account, stack)
         case action:
             _confirm_and_enable_or_disable_auth(account, stack, action, confirmed=arguments.yes)
-
-
-def _invoke_user_action(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
-    """Send an action such as ``add-user`` to the stack's maintenance Lambda function, and return its response."""
-    return invoke_function_or_require_upgrade(account, stack, "upkeep", {"action": action, **event})
 
 
 def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Namespace) -> None:
@@ -116,17 +110,15 @@ def _add_user_with_certificate(
                 "add", store, extra_files={"password": password} if arguments.secret else {}
             )
         except BaseException:
-            _invoke_user_action(account, stack, "remove-user", user=arguments.user)
+            send_request(account, stack, operations.RemoveUser(arguments.user))
             raise
     return [*notes, certificate_note], store.install_path
 
 
 def _create_etcd_user(account: Account, stack: Stack, arguments: Namespace, password: str) -> list[str]:
     """Create the user in etcd, and return notes about its permissions."""
-    permissions = {"root": "yes"} if arguments.root else {"prefix": arguments.prefix}
-    response = _invoke_user_action(
-        account, stack, "add-user", user=arguments.user, password=password, **permissions
-    )
+    prefix, root = ("", "yes") if arguments.root else (arguments.prefix, "")
+    response = send_request(account, stack, operations.AddUser(arguments.user, password, prefix, root))
     notes = [f"{arguments.user} can read and write {arguments.prefix or 'everything'}."]
     if response["Others"]:
         notes.append(f"These users can read or write there, too: {response['Others']}.")
@@ -138,7 +130,7 @@ def _create_etcd_user(account: Account, stack: Stack, arguments: Namespace, pass
 
 
 def _print_users(account: Account, stack: Stack) -> None:
-    response = _invoke_user_action(account, stack, "list-users")
+    response = send_request(account, stack, operations.ListUsers())
     print(*formatting.format_table([*response["Users"].items()]), sep="\n")
     notes = [
         _format_unreadable_prefixes_warning(response),
@@ -147,7 +139,7 @@ def _print_users(account: Account, stack: Stack) -> None:
     print(*filter(None, notes), sep="\n", file=sys.stderr)
 
 
-def _format_unreadable_prefixes_warning(response: Mapping[str, Any]) -> str:
+def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str:
     """Return a warning about prefixes that no user can read, or an empty string if there are none.
 
     Such a prefix may belong to an application for which a user has not been added yet.
@@ -160,7 +152,7 @@ def _confirm_and_enable_or_disable_auth(
 ) -> None:
     """Enable or disable etcd's authentication, after printing the consequences and asking for confirmation."""
     if action == "enable-auth":
-        response = _invoke_user_action(account, stack, "list-users")
+        response = send_request(account, stack, operations.ListUsers())
         warnings = [
             *response.get("LockedOut", ()),
             *filter(None, [_format_unreadable_prefixes_warning(response)]),
@@ -171,4 +163,7 @@ def _confirm_and_enable_or_disable_auth(
         print("After this, each client can read and write all keys, also without a user.")
     if not confirmed:
         confirm_with_stack_name(stack.name)
-    print(f"Authentication is {_invoke_user_action(account, stack, action)['Authentication']}.")
+    request = (
+        operations.EnableAuthentication() if action == "enable-auth" else operations.DisableAuthentication()
+    )
+    print(f"Authentication is {send_request(account, stack, request)['Authentication']}.")

@@ -6,13 +6,12 @@ what it finds in the cluster, so an interrupted adoption continues when the comm
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any
 
 from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, find_instances
-from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION, AdoptionSurvey
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model import maintenance_operations as operations
+from etcd_resize.model.adoption import AdoptionSurvey
+from etcd_resize.model.operation import ResponseT
 from etcd_resize.planning.adoption import find_obstacles, find_risks
 from etcd_resize_cli.adoption.preview import describe_adoption, describe_lasting_effects, describe_traffic
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
@@ -20,8 +19,8 @@ from etcd_resize_cli.cloud.stacks import (
     Stack,
     fetch_health_report,
     get_cluster_stack,
-    invoke_function_or_require_upgrade,
     require_updatable,
+    send_request,
 )
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.summary import format_outdated_members_notice
@@ -57,7 +56,7 @@ class Adoption:
             return
         if self.needs_confirmation:
             confirm_with_stack_name(self.stack.name)
-        snapshot = self._invoke_maintenance("taking a snapshot", {"action": "snapshot"})["Snapshot"]
+        snapshot = self._invoke_maintenance("taking a snapshot", operations.TakeSnapshot())["Snapshot"]
         echo(f"The snapshot is {snapshot}")
         self._remove_old_members(survey)
         self._take_ownership()
@@ -70,8 +69,8 @@ class Adoption:
             self._require_no_obstacles(survey, "The adoption has stopped")
             if (next_member := survey.old_members[0]).traffic is None:
                 self.changer.echo(f"{next_member.member.label}: {describe_traffic(None)}")
-            event = {"action": REMOVE_ACTION, "members": survey.old_member_ids}
-            for step in self._invoke_maintenance("removing an old member", event)["Steps"]:
+            request = operations.RemoveOldMember(survey.old_member_ids)
+            for step in self._invoke_maintenance("removing an old member", request)["Steps"]:
                 self.changer.echo(f"Done: {step}")
 
     def _take_ownership(self) -> None:
@@ -99,10 +98,9 @@ class Adoption:
 
         The function recognizes another stack's member only while it can reach that member's agent.
         """
-        response = self._invoke_maintenance(
-            "looking for clients of the old members", {"action": SURVEY_ACTION}
+        survey = self._invoke_maintenance(
+            "looking for clients of the old members", operations.SurveyOldMembers()
         )
-        survey = from_dict(AdoptionSurvey, response)
         filters = {
             "tag-key": [PROVIDER_TAG],
             "vpc-id": [self.stack.parameters["VpcId"]],
@@ -116,6 +114,8 @@ class Adoption:
         )
         return replace(survey, old_members=tuple(old_members))
 
-    def _invoke_maintenance(self, description: str, event: Mapping[str, Any]) -> dict[str, Any]:
+    def _invoke_maintenance(
+        self, description: str, request: operations.MaintenanceOperation[ResponseT]
+    ) -> ResponseT:
         with show_progress(self.changer.console, description):
-            return invoke_function_or_require_upgrade(self.changer.account, self.stack, "upkeep", event)
+            return send_request(self.changer.account, self.stack, request)

@@ -13,6 +13,8 @@ from botocore.exceptions import ClientError
 from etcd_resize import errors
 from etcd_resize.aws import paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create
+from etcd_resize.model.maintenance_operations import ReadHealthReport
+from etcd_resize.model.operation import FunctionOperation, ResponseT
 from etcd_resize.model.report import (
     HealthReport,
 )
@@ -226,7 +228,7 @@ def fetch_processed_template(account: Account, stack: str) -> dict[str, Any]:
 
 
 def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:
-    """Invoke one of the stack's Lambda functions and return its response.
+    """Invoke one of the stack's Lambda functions and return its response as JSON. Prefer ``send_request``.
 
     ``name`` is the short name that ``etcd-resize logs`` uses. Raise CommandError if the function fails or does not
     exist.
@@ -253,20 +255,24 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     return dict(payload)
 
 
-def invoke_function_or_require_upgrade(
-    account: Account, stack: Stack, name: str, event: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Invoke one of the stack's Lambda functions, and return its response.
+def send_request(account: Account, stack: Stack, request: FunctionOperation[ResponseT]) -> ResponseT:
+    """Send a request to the stack's Lambda function that handles it, and return the response.
 
-    Use this for events that the functions of earlier releases reject as invalid. Such a rejection raises a
-    CommandError that tells the user to run ``etcd-resize deploy`` first.
+    Raise CommandError if the function fails, refuses, is too old for the request, or returns something unexpected.
     """
     try:
-        return invoke_function(account, stack, name, event)
+        response = invoke_function(account, stack, request.function, request.build_event())
     except CommandError as error:
-        if error.kind != "invalid":
-            raise
-        raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
+        if error.kind == "invalid" and request.may_need_upgrade:
+            raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
+        raise
+    for key in request.refusal_keys:
+        if key in response:
+            raise CommandError(response[key])
+    try:
+        return request.deserialize_response(response)
+    except errors.MalformedRecord as error:
+        raise CommandError(error.full_message) from error
 
 
 def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> HealthReport:
@@ -275,7 +281,7 @@ def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = Fa
     The function changes nothing, unless the stack runs release 0.4 or older. With ``test_write``, it also writes
     its own key through each member to measure ``write_seconds``.
     """
-    document = invoke_function(account, stack, "health", {"action": "look", "test_write": test_write})
+    document = send_request(account, stack, ReadHealthReport(test_write))
     try:
         return parse_report(document)
     except errors.MalformedRecord as error:

@@ -7,11 +7,12 @@ even if the snapshot fails.
 from __future__ import annotations
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.maintenance_operations import TakeSnapshot
 from etcd_resize.model.report import UNAVAILABLE, HealthReport
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, send_request
 from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.errors import CommandError
 
@@ -84,7 +85,7 @@ def take_trial_snapshot(account: Account, stack: Stack) -> str:
     Return the error message, or an empty string on success.
     """
     try:
-        invoke_function(account, stack, "upkeep", {"action": "snapshot"})
+        send_request(account, stack, TakeSnapshot())
     except CommandError as error:
         return f"{error}. Run etcd-resize status"
     return ""

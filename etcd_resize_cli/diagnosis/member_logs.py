@@ -12,13 +12,13 @@ import sys
 import zlib
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 from etcd_resize.aws import paginate
 from etcd_resize.model import log_keys
 from etcd_resize.model.log_keys import StoredLog
+from etcd_resize.model.maintenance_operations import LogUploads, UploadMemberLogs
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.formatting import escape_control_characters
@@ -77,17 +77,13 @@ def print_saved_logs(account: Account, stack: Stack, member: str) -> None:
         _print_log(_describe_saved_log(member, log), _download_log(account, stack, log.key), None)
 
 
-def _request_log_upload(account: Account, stack: Stack, member: str, hours: float) -> dict[str, Any]:
+def _request_log_upload(account: Account, stack: Stack, member: str, hours: float) -> LogUploads:
     """Make the member's instances upload their logs, and return the response of the maintenance function."""
     if not 0 < hours < math.inf:
         raise CommandError("--hours must be a number greater than 0, like 24 or 0.5")
     _require_member_log_support(stack)
-    event = {"action": log_keys.UPLOAD_LOG_ACTION, "member": member, "hours": hours}
     with create_console(stderr=True).status(f"fetching the log of {member}"):
-        response = invoke_function_or_require_upgrade(account, stack, "upkeep", event)
-    if "Refused" in response:
-        raise CommandError(response["Refused"])
-    return response
+        return send_request(account, stack, UploadMemberLogs(member, hours))
 
 
 def _require_member_log_support(stack: Stack) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from typing import Any
 
+from etcd_resize.model.maintenance_operations import ReportPrefixUsage
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.errors import CommandError
 
 MIB = 1024 * 1024
@@ -24,7 +24,7 @@ def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None
         raise CommandError(
             "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off"
         )
-    response = invoke_function(account, stack, "check", {"action": "prefixes"})
+    response = send_request(account, stack, ReportPrefixUsage())
     if "Prefixes" not in response:
         raise CommandError("this stack runs an earlier release: run etcd-resize deploy first")
     print(
@@ -37,7 +37,9 @@ def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None
     )
 
 
-def format_prefix_table(prefixes: Sequence[Sequence[Any]], snapshot_times: Sequence[str]) -> Iterator[str]:
+def format_prefix_table(
+    prefixes: Sequence[tuple[str, int, int, int, int]], snapshot_times: Sequence[str]
+) -> Iterator[str]:
     """Yield the lines of a table of the largest prefixes.
 
     ``snapshot_times`` holds the time of the newest snapshot, and that of the previous one if there is one.

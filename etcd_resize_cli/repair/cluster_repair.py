@@ -11,9 +11,10 @@ from rich.console import Console
 
 from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
+from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.maintenance_operations import CheckHealth, DefragmentAll
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
-from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
@@ -23,7 +24,7 @@ from etcd_resize_cli.cloud import denials, image_parameter, instance_power, moni
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, send_request
 from etcd_resize_cli.diagnosis.actions import REPAIR
 from etcd_resize_cli.diagnosis.checks.database import check_database_space
 from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members
@@ -72,7 +73,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
     if situation.report.list_affected_members("revocation"):
         yield Repair(
             "send the revocation list again",
-            lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
+            lambda: send_request(account, stack, RenewStackCertificates()),
         )
     if situation.report.has_quorum:
         yield from _plan_etcd_repairs(account, stack, situation)
@@ -97,12 +98,12 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
     if any(REPAIR in finding.actions and not finding.obstacle for finding in check_database_space(situation)):
         yield Repair(
             "defragment the databases one after the other, and disarm the alarm NOSPACE",
-            lambda: invoke_function(account, stack, "upkeep", {"action": "defragment"}),
+            lambda: send_request(account, stack, DefragmentAll()),
         )
     if situation.report.list_affected_members("certificate"):
         yield Repair(
             "renew the certificates",
-            lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
+            lambda: send_request(account, stack, RenewStackCertificates()),
         )
 
 
@@ -115,7 +116,7 @@ def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[R
         return
 
     def renew_and_reset_alarm() -> None:
-        invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT)
+        send_request(account, stack, RenewStackCertificates())
         # Without this permission, the alarm clears by itself within minutes.
         with suppress(ClientError):
             account.client("cloudwatch").set_alarm_state(
@@ -158,7 +159,7 @@ def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, con
     if stack.parameters.get("HealAfterMinutes", "0") == "0":
         return
     watcher = StackWatcher(account, stack, console)
-    invoke_function(account, stack, "health", {})
+    send_request(account, stack, CheckHealth())
     if get_stack(account, stack.id).is_changing:
         console.print(f"{stack.name}: the stack can replace members again, and has begun an update.")
         watcher.wait_for_completion()

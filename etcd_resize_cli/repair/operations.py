@@ -6,13 +6,14 @@ therefore run both against a simulated stack.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
 
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.health.assessment import (
@@ -28,7 +29,7 @@ from etcd_resize_cli.cloud.stacks import (
     Stack,
     fetch_health_report,
     get_cluster_stack,
-    invoke_function,
+    send_request,
 )
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import failure_report, replacement
@@ -120,19 +121,17 @@ class StackOperations:
 
     # --- The provider function ---
 
-    def send_recovery_request(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
         """Invoke the provider function once, show its steps, and return its reply."""
         watcher = StackWatcher(self.account, self.stack, self.console)
-        description = "comparing the data" if request.get("check") else "recovering the cluster"
+        description = "comparing the data" if request.dry_run else "recovering the cluster"
         with show_progress(self.console, description, has_own_spinner=True):
-            return watcher.run_with_progress(
-                lambda: invoke_function(self.account, self.stack, "resize", {RECOVERY_EVENT_KEY: request})
-            )
+            return watcher.run_with_progress(lambda: send_request(self.account, self.stack, request))
 
     def resend_revocation_list(self) -> None:
         """Make the provider function send the revocation list to all members that respond."""
         with show_progress(self.console, "sending the revocation list"):
-            invoke_function(self.account, self.stack, "resize", RENEW_CERTIFICATES_EVENT)
+            send_request(self.account, self.stack, RenewStackCertificates())
 
     def check_final_snapshot_upload_allowed(self) -> None:
         """Raise CommandError if the permissions boundary of release 0.6 would deny the last snapshot of a restore."""

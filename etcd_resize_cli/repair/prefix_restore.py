@@ -10,7 +10,6 @@ import hashlib
 import os
 from argparse import Namespace
 from dataclasses import replace
-from typing import Any
 from uuid import uuid4
 
 from botocore.exceptions import BotoCoreError, ClientError
@@ -18,7 +17,6 @@ from rich.console import Console
 
 from etcd_resize.model.key_values import encode_key
 from etcd_resize.model.prefix_restore import (
-    PREFIX_RESTORE_EVENT_KEY,
     PROOF_FILE,
     SNAPSHOT_FILE,
     PrefixRestorePlan,
@@ -26,7 +24,6 @@ from etcd_resize.model.prefix_restore import (
     PrefixRestoreRequest,
     format_run_folder,
 )
-from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.recovery.prefix_restore import check_prefix, format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
@@ -34,8 +31,8 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     Stack,
     find_stack,
-    invoke_function_or_require_upgrade,
     require_cluster_stack,
+    send_request,
 )
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -121,7 +118,7 @@ class PrefixRestoreRun:
         """
         file = KEY_FILE
         if self._stack.parameters.get("Tls") == "off":
-            self._invoke(replace(request, action="create-secret"))
+            send_request(self._account, self._stack, replace(request, action="create-secret"))
             file = PROOF_FILE
         try:
             secret = connection.download_shared_bundle_file(self._account, self._stack, file)
@@ -135,8 +132,8 @@ class PrefixRestoreRun:
     def compare_keys(self) -> tuple[PrefixRestorePlan, str]:
         """Return the complete plan, and the reason why it cannot be applied, or an empty string."""
         with self._console.status("checking the cluster") as spinner:
-            response = self._invoke(self._request)
-            plan = from_dict(PrefixRestorePlan, response["Plan"])
+            response = send_request(self._account, self._stack, self._request)
+            plan = response["Plan"]
             spinner.update("copying the snapshot")
             self._copy_snapshot()
             self._console.print(
@@ -146,8 +143,10 @@ class PrefixRestoreRun:
             while plan.next_key is not None:
                 if compared := sum(tally.count for tally in plan.tallies.values()):
                     self._console.print(f"  {texts.format_key_count(compared)} compared")
-                response = self._invoke(replace(self._request, action="compare", plan=plan))
-                plan = from_dict(PrefixRestorePlan, response["Plan"])
+                response = send_request(
+                    self._account, self._stack, replace(self._request, action="compare", plan=plan)
+                )
+                plan = response["Plan"]
         return plan, response["Obstacle"]
 
     def _copy_snapshot(self) -> None:
@@ -169,10 +168,12 @@ class PrefixRestoreRun:
         try:
             with self._console.status("restoring"):
                 while progress.finished_batches < len(plan.batches):
-                    response = self._invoke(
-                        replace(self._request, action="write", plan=plan, progress=progress)
+                    response = send_request(
+                        self._account,
+                        self._stack,
+                        replace(self._request, action="write", plan=plan, progress=progress),
                     )
-                    previous, progress = progress, from_dict(PrefixRestoreProgress, response["Progress"])
+                    previous, progress = progress, response["Progress"]
                     if progress.backup_uri != previous.backup_uri:
                         self._console.print(f"The present values are saved in {progress.backup_uri}")
                     elif progress.finished_batches < len(plan.batches):
@@ -184,12 +185,3 @@ class PrefixRestoreRun:
         except (BotoCoreError, ClientError, CommandError) as error:
             raise CommandError(f"{error}\n{RESUME_ADVICE}") from error
         return progress
-
-    def _invoke(self, request: PrefixRestoreRequest) -> dict[str, Any]:
-        """Send a request to the provider function, and return its response. Raise CommandError if it refuses."""
-        response = invoke_function_or_require_upgrade(
-            self._account, self._stack, "resize", {PREFIX_RESTORE_EVENT_KEY: to_dict(request)}
-        )
-        if "Refused" in response:
-            raise CommandError(response["Refused"])
-        return response

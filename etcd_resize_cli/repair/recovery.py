@@ -6,9 +6,8 @@ recovery itself. All I/O goes through ``StackOperations``.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import replace
-from typing import Any
 from uuid import uuid4
 
 from etcd_resize.errors import Refused
@@ -22,10 +21,10 @@ from etcd_resize.model.recovery_preview import (
     RecoveryPreview,
     RecoverySource,
 )
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import (
     HealthReport,
 )
-from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )
@@ -80,7 +79,11 @@ class Recovery:
                 " docs/incidents/manual-repair.md says, then run etcd-resize deploy"
             )
         self._operations, self._console, self._name = operations, operations.console, operations.stack.name
-        self._run_id, self._leases, self._give_up = uuid4().hex, leases, sorted(give_up)
+        self._leases, self._give_up = leases, tuple(sorted(give_up))
+        self._request = RecoveryRequest(
+            operations.stack.state_prefix, uuid4().hex, leases=leases, give_up=self._give_up
+        )
+        """The fields that all requests of this run have in common."""
         self._failed_sources: list[RecoverySource] = []
         self._remaining_client_steps: list[str] = []
         """The lines that say what the user must do for etcd's clients once the recovery has succeeded."""
@@ -111,19 +114,20 @@ class Recovery:
 
     def _confirm_and_recover_from_best_source(self, *, is_unfinished: bool) -> str:
         """Say which data the cluster would continue from, ask the user, and return the members to replace."""
-        preview = self._parse_preview(self._invoke_recovery_until_finished(check=True, pause_patroni=True))
+        dry_run = replace(self._request, dry_run=True, pause_patroni=True)
+        preview = self._get_preview(self._invoke_recovery_until_finished(dry_run))
         if preview and preview.has_quorum:  # No data will be lost.
             self._stop_instances_that_cannot_take_part(spare_healthy=True)
             self._remaining_client_steps = (
                 [client_advice.INTERRUPTED_RECOVERY_NOTICE] if is_unfinished else []
             )
-            return str(self._invoke_recovery_until_finished(lossless=True)["Replace"])
+            return self._invoke_recovery_until_finished(replace(self._request, lossless=True))["Replace"]
         if preview and preview.unusable_members is None:
             preview = self._add_unusable_members_to_release_0_6_preview(preview)
         if preview and not preview.sources and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
         summary = _get_certain_summary(preview)
-        confirmed_terms = _build_patroni_terms(summary)
+        request = _add_patroni_terms(self._request, summary)
         self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(summary)]
         if preview is None or preview.sources:
             headline = (
@@ -143,16 +147,14 @@ class Recovery:
             )
         if preview and preview.sources:
             best_source, lease_summary = preview.sources[0], preview.lease_summary
-            confirmed_terms |= {
-                "least": best_source.revision,
-                "own_data": "" if lease_summary and lease_summary.changes_data else best_source.member,
-            }
+            keep_data_of = "" if lease_summary and lease_summary.changes_data else best_source.member
+            request = replace(request, min_revision=best_source.revision, keep_data_of=keep_data_of)
         self._accept_unstopped_instances(
             self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
         )
-        response = self._invoke_recovery_until_finished(**confirmed_terms)
+        response = self._invoke_recovery_until_finished(request)
         if "NoData" not in response:
-            return str(response["Replace"])
+            return response["Replace"]
         return self._confirm_and_restore_newest_snapshot(response["NoData"])
 
     def _confirm_and_restore_newest_snapshot(self, uri: str) -> str:
@@ -172,7 +174,7 @@ class Recovery:
         )
         self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(None)]
         copy = self._operations.copy_snapshot_for_restore(uri)
-        return str(self._invoke_recovery_until_finished(snapshot=copy)["Replace"])
+        return self._invoke_recovery_until_finished(replace(self._request, snapshot=copy))["Replace"]
 
     def _find_members_to_exclude(self, preview: RecoveryPreview | None) -> set[str]:
         """Return the members whose instances must be replaced, even if they respond.
@@ -235,8 +237,11 @@ class Recovery:
         operations = self._operations
         operations.warn_of_outdated_role()
         description, uri = operations.describe_snapshot(uri), operations.copy_snapshot_for_restore(uri)
-        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True, pause_patroni=True)
-        preview = self._parse_preview(check_response)
+        request = replace(self._request, snapshot=uri)
+        check_response = self._invoke_recovery_until_finished(
+            replace(request, dry_run=True, pause_patroni=True)
+        )
+        preview = self._get_preview(check_response)
         promises_final_snapshot = bool(preview and preview.has_quorum and not preview.legacy_members)
         if promises_final_snapshot:
             operations.check_final_snapshot_upload_allowed()
@@ -258,10 +263,8 @@ class Recovery:
         self._remaining_client_steps = [
             *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
         ]
-        response = self._invoke_recovery_until_finished(
-            snapshot=uri, requires_final_snapshot=promises_final_snapshot, **_build_patroni_terms(summary)
-        )
-        return str(response["Replace"])
+        request = replace(request, requires_final_snapshot=promises_final_snapshot)
+        return self._invoke_recovery_until_finished(_add_patroni_terms(request, summary))["Replace"]
 
     def replace_lost_members(self, lost_members: str) -> None:
         """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned.
@@ -315,47 +318,39 @@ class Recovery:
 
     # --- The provider function ---
 
-    def _invoke_recovery_until_finished(self, **fields: Any) -> dict[str, Any]:
+    def _invoke_recovery_until_finished(self, request: RecoveryRequest) -> RecoveryReply:
         """Send a recovery request to the provider Lambda function, and return the final response.
 
         The request is repeated while the function reports that it has not finished. Raise CommandError if the
         function refuses the request.
         """
-        request = to_dict(
-            {
-                "stack": self._operations.stack.state_prefix,
-                "run": self._run_id,
-                "leases": self._leases,
-                "give_up": self._give_up,
-                "failed_sources": self._failed_sources,
-                "unstopped_instances": [instance.id for instance in self._unstopped_instances],
-                "abandoned_instances": [
-                    instance.id
-                    for instance in self._unstopped_instances
-                    if instance.id in self._abandon or instance.member in self._abandon
-                ],
-                **fields,
-            }
+        request = replace(
+            request,
+            failed_sources=tuple(self._failed_sources),
+            unstopped_instances=tuple(instance.id for instance in self._unstopped_instances),
+            abandoned_instances=tuple(
+                instance.id
+                for instance in self._unstopped_instances
+                if instance.id in self._abandon or instance.member in self._abandon
+            ),
         )
         while True:
             response = self._operations.send_recovery_request(request)
             if "FailedSource" in response:
-                raise _SourceFailedError(
-                    response["Refused"], from_dict(RecoverySource, response["FailedSource"])
-                )
+                raise _SourceFailedError(response["Refused"], response["FailedSource"])
             if "Refused" in response:
                 raise CommandError(response["Refused"])
             if "Unfinished" not in response:
                 return response
 
-    def _parse_preview(self, response: Mapping[str, Any]) -> RecoveryPreview | None:
-        """Deserialize the preview of the recovery from a response of the provider Lambda function.
+    def _get_preview(self, response: RecoveryReply) -> RecoveryPreview | None:
+        """Return the preview of the recovery from a response of the provider Lambda function.
 
         Return None if the stack runs release 0.5, whose functions send no preview. Those functions cannot revoke
         leases either, so raise CommandError if the user has asked for that.
         """
         if "Outlook" in response:
-            return from_dict(RecoveryPreview, response["Outlook"])
+            return response["Outlook"]
         if self._leases == LEASES_REVOKE:
             raise CommandError("the stack's functions cannot revoke leases: run etcd-resize deploy first")
         return None
@@ -428,10 +423,10 @@ def _get_certain_summary(preview: RecoveryPreview | None) -> LeaseSummary | None
     return preview.lease_summary
 
 
-def _build_patroni_terms(summary: LeaseSummary | None) -> dict[str, Any]:
-    """Return the fields of a request that make the function pause the Patroni clusters that the user was told of."""
+def _add_patroni_terms(request: RecoveryRequest, summary: LeaseSummary | None) -> RecoveryRequest:
+    """Return a request that makes the function pause the Patroni clusters that the user was told of."""
     if summary is None:
-        return {}
+        return request
     # Without any Patroni cluster, the request must equal that of the preview, whose result the function has cached.
     may_pause = bool(summary.paused_prefixes) or not summary.patroni_prefixes
-    return {"pause_patroni": may_pause, "confirmed_summary": summary}
+    return replace(request, pause_patroni=may_pause, confirmed_summary=summary)

@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT, get_member_record_key
+from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.records import get_member_record_key
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.repair.ca_trust import CaTrust
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.object_versions import ObjectHistory
@@ -94,7 +95,7 @@ class StoredState:
             and not self.trust.permanent_ca_loss_message
             and not self.trust.is_function_certificate_trusted()
         ):
-            renew = partial(invoke_function, self._account, self._stack, "resize", RENEW_CERTIFICATES_EVENT)
+            renew = partial(send_request, self._account, self._stack, RenewStackCertificates())
             yield Repair("renew the certificates of the functions and of the clients", renew)
 
     def _plan_state_file_rebuilds(self) -> Iterator[Repair]:

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.report import HealthReport
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -20,7 +20,7 @@ from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_nex
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, send_request
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
@@ -152,7 +152,7 @@ def _send_revocation_list(account: Account, stack: Stack, console: Console) -> N
     A failure is printed and is not raised, because it must not keep the remaining members from restarting.
     """
     try:
-        invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT)
+        send_request(account, stack, RenewStackCertificates())
     except (ClientError, CommandError) as error:
         denials.dismiss(error)
         console.print(

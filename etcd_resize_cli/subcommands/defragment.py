@@ -8,11 +8,12 @@ from contextlib import suppress
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.model.maintenance_operations import CompactAndDefragment, DefragmentAll
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     fetch_health_report,
     get_cluster_stack,
-    invoke_function_or_require_upgrade,
+    send_request,
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import summary
@@ -46,9 +47,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(COMPACTION_NOTICE)
         if not arguments.yes:
             confirm_with_stack_name(name, "discard the history")
-    event = {"action": "compact" if arguments.compact else "defragment"}
+    request = CompactAndDefragment() if arguments.compact else DefragmentAll()
     with create_console().status("defragmenting the members, one at a time"):
-        response = invoke_function_or_require_upgrade(account, stack, "upkeep", event)
+        response = send_request(account, stack, request)
     if warning:
         response.pop("Warning", None)
     print_function_response(response)

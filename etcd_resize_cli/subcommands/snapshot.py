@@ -5,9 +5,10 @@ from __future__ import annotations
 import argparse
 import sys
 
+from etcd_resize.model.maintenance_operations import CheckSnapshot, TakeSnapshot
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import fetch_health_report, get_cluster_stack, invoke_function
+from etcd_resize_cli.cloud.stacks import fetch_health_report, get_cluster_stack, send_request
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.subcommands.output import print_function_response
 
@@ -25,11 +26,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         for uri, details in snapshots.list_snapshots(account, stack).items():
             print(f"{details}  {uri}")
         return 0
-    response = invoke_function(account, stack, "upkeep", {"action": "snapshot"})
-    print(response.get("Snapshot") or " ".join(response.values()))
+    response = send_request(account, stack, TakeSnapshot())
+    print(response.get("Snapshot") or response["Nothing"])
     report = v2_keys.fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
     if arguments.check:
-        print_function_response(invoke_function(account, stack, "check", {}))
+        print_function_response(send_request(account, stack, CheckSnapshot()))
     return 0

@@ -270,7 +270,7 @@ class Scenario:
         stack = world.stack()
         try:
             auto_defragment(
-                MaintenanceContext(stack, stack.connect(world.state), world.clock.monotonic() + 800, {})
+                MaintenanceContext(stack, stack.connect(world.state), world.clock.monotonic() + 800)
             )
         finally:
             world.etcd.sizes, world.etcd.versions = {}, {}

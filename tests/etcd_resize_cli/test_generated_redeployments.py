@@ -21,7 +21,6 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance import healing
 from etcd_resize.maintenance.report.results import HealthCheck
-from etcd_resize.model.adoption import REMOVE_ACTION
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MEMBER_NUMBERS
 from etcd_resize.model.specs import RestoreSnapshot
@@ -139,7 +138,7 @@ def enlarge_quota(world: PipelineStack) -> None:
 def adopt(world: PipelineStack) -> None:
     if world.parameters["ExistingEndpoints"]:
         old_ids = [member.id for member in world.etcd.members if member.name in OLD_MEMBERS]
-        run_maintenance_action(world.stack(), {"action": REMOVE_ACTION, "members": old_ids}, 600)
+        run_maintenance_action(world.stack(), {"action": "remove-old-member", "members": old_ids}, 600)
         world.update_or_fail({"ExistingEndpoints": ""})
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from etcd_resize.model.adoption import REMOVE_ACTION, SHARED_CA_WARNING
+from etcd_resize.model.adoption import SHARED_CA_WARNING
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
@@ -197,7 +197,7 @@ def test_kubernetes_loses_no_write_while_a_kubeadm_cluster_is_adopted(
     with Traffic(second, "adopt") as adopting:
         old_ids = [number for name, number in list_members(world, old).items() if name not in MEMBER_NAMES]
         playground.invoke_function(
-            "etcd", "Watch/ClusterMaintenance", {"action": REMOVE_ACTION, "members": old_ids}
+            "etcd", "Watch/ClusterMaintenance", {"action": "remove-old-member", "members": old_ids}
         )
         assert len(list_members(world, old)) == 5
         shell.run_commands([ADOPT_COMMAND], answers="etcd\n")
@@ -212,7 +212,7 @@ def test_import_survives_a_rollback_and_allows_a_repair_and_a_new_ca(
 ) -> None:
     old = cleanup.enter_context(run_installer_cluster(KUBEADM, world.playground, tmp_path / "old", size=1))
     world.resize(2, **old.prepare_join_parameters(world.playground))
-    event = {"action": REMOVE_ACTION, "members": [list_members(world, old)["old-1"]]}
+    event = {"action": "remove-old-member", "members": [list_members(world, old)["old-1"]]}
     world.playground.invoke_function("etcd", "Watch/ClusterMaintenance", event)
     machines = world.fingerprint_machines()
     with world.inject_fault("never-boot"):

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.etcd.client import create_client
 from etcd_resize.model.key_values import encode_key
-from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY, PrefixRestoreRequest
+from etcd_resize.model.prefix_restore import PrefixRestoreRequest
 from etcd_resize.model.serialization import to_dict
 from playground.client.local import Playground
 from playground.load.world import World
@@ -72,9 +72,7 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     request = PrefixRestoreRequest(
         f"{world.stack}/stacks/{world.stack}", "0" * 32, "begin", "", encode_key(b"/config/"), snapshot
     )
-    response = playground.invoke_function(
-        world.stack, "Provider", {PREFIX_RESTORE_EVENT_KEY: to_dict(request)}
-    )
+    response = playground.invoke_function(world.stack, "Provider", {"restore_prefix": to_dict(request)})
     assert response["Refused"].startswith("the request does not prove access")
 
     history = shell.run_commands(

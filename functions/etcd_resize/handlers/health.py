@@ -35,9 +35,11 @@ from etcd_resize.maintenance.report.results import HealthCheck, Observations
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.records import SnapshotCheckResult
 from etcd_resize.model.report import HEALTHY
+from etcd_resize.model.serialization import from_dict
 
 
 def check_cluster_health(
@@ -172,22 +174,19 @@ def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
         return replace(observed, image_lookup_problem=reason.problem)
 
 
-READ_ONLY_ACTION = "look"
-
-
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the cluster's health, start any automatic member replacement, and return the health report.
 
     The report is also logged, and its metrics are sent to CloudWatch. The event ``{"action": "look"}`` only returns
     the report. Raises Refused if the bucket cannot be read.
     """
-    read_only = isinstance(event, Mapping) and event.get("action") == READ_ONLY_ACTION
+    read_only = isinstance(event, Mapping) and event.get("action") == ReadHealthReport.wire_name
     stack = Stack(create_services(), os.environ["STATE_PREFIX"])
     max_snapshot_age = compute_max_snapshot_age(
         os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"])
     )
     max_check_age = MAX_CHECK_AGE_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
-    wants_test_write = isinstance(event, Mapping) and bool(event.get("test_write"))
+    wants_test_write = read_only and from_dict(ReadHealthReport, event).test_write
     check_memory_mb = int(os.environ.get("SNAPSHOT_CHECK_MEMORY", "0"))
     report = check_cluster_health(
         stack,

@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.control_loop import ControlLoop
-from etcd_resize.engine.services import Attributes, create_services, get_time_budget
+from etcd_resize.engine.services import create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import InvalidRequest, Refused
+from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
-from etcd_resize.model.adoption import REMOVE_ACTION, SURVEY_ACTION
-from etcd_resize.model.log_keys import UPLOAD_LOG_ACTION
+from etcd_resize.model import maintenance_operations as operations
 from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.recovery.sources import check_is_current_cluster
 
@@ -36,24 +37,29 @@ def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[s
     if the cluster has no data yet. Raises InvalidRequest for any other event, and passes on the errors of the
     action.
     """
-    arguments: Mapping[str, Any] = event if isinstance(event, Mapping) else {}
-    action = arguments.get("action")
-    if action == UPLOAD_LOG_ACTION:  # This action must not depend on a connection to etcd.
-        return member_logs.upload_requested_logs(stack, arguments)
-    if not isinstance(action, str) or action not in ACTIONS:
-        names = ", ".join((*ACTIONS, UPLOAD_LOG_ACTION))
+    action = event.get("action") if isinstance(event, Mapping) else None
+    if action == operations.UploadMemberLogs.wire_name:  # This must not depend on a connection to etcd.
+        try:
+            upload = from_dict(operations.UploadMemberLogs, event)
+            return upload.serialize_response(member_logs.upload_requested_logs(stack, upload))
+        except Refused as reason:  # A raised error would fire an alarm.
+            return {"Refused": reason.full_message}
+    if not isinstance(action, str) or action not in ROUTES:
+        names = ", ".join((*ROUTES, operations.UploadMemberLogs.wire_name))
         raise InvalidRequest(f'the event must be {{"action": …}} with one of {names}')
+    try:
+        request = from_dict(ROUTES[action].operation, event)
+    except MalformedRecord as error:
+        raise InvalidRequest(error.problem.text) from error
     state = stack.reload()
     if not state.has_data:
         return {"Nothing": "the cluster is not complete yet"}
     logger.info("%s of %s", action, stack.prefix)
-    gateway = stack.connect(state)
-    return ACTIONS[action](
-        MaintenanceContext(stack, gateway, stack.services.clock.monotonic() + budget, arguments)
-    )
+    context = MaintenanceContext(stack, stack.connect(state), stack.services.clock.monotonic() + budget)
+    return to_dict(ROUTES[action].handler(context, request))
 
 
-def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
+def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.UpkeepResponse:
     """Store an etcd snapshot in the stack's bucket, and copy it to the offsite bucket if there is one.
 
     The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
@@ -62,7 +68,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
     Raises Refused if a cluster answers that a recovery has replaced, or that has none of the stack's members. A later
     repair would otherwise take the snapshot of the wrong data for the newest one.
     """
-    attributes: Attributes = {}
+    response: operations.UpkeepResponse = {}
 
     def read_view_of_current_cluster() -> ClusterView:
         view, state = context.read_view(), context.stack.state
@@ -74,33 +80,36 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:
         comparable = housekeeping.can_pause_for_hashing(step.source)
-        attributes["Snapshot"] = snapshots.take_snapshot(
+        response["Snapshot"] = snapshots.take_snapshot(
             context.stack, context.gateway, step.source, comparable=comparable
         )
-        attributes["Source"] = step.source.name
+        response["Source"] = step.source.name
 
     ControlLoop({TakeSnapshot: apply_snapshot_step}, context.stack.services.clock, context.deadline).run(
         read_view_of_current_cluster, housekeeping.plan_snapshot
     )
-    offsite_copies.copy_snapshot(context.stack, attributes["Snapshot"])
-    return attributes
+    offsite_copies.copy_snapshot(context.stack, response["Snapshot"])
+    return response
 
 
-ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
-    "snapshot": take_snapshot_and_copy_offsite,
-    "defragment": defragment_all,
-    "compact": compact_and_defragment,
-    "tidy": auto_defragment,
-    "upkeep": lambda context: {**take_snapshot_and_copy_offsite(context), **auto_defragment(context)},
-    "list-users": authentication.list_users_and_access_gaps,
-    "add-user": authentication.add_user,
-    "remove-user": authentication.remove_user,
-    "enable-auth": authentication.enable_authentication,
-    "disable-auth": authentication.disable_authentication,
-    SURVEY_ACTION: adoption.survey_old_members,
-    REMOVE_ACTION: adoption.remove_next_old_member,
-}
-"""The handler of each action. The schedule uses the action "upkeep", which takes a snapshot and then defragments."""
+ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
+    operations.TakeSnapshot.route_to(lambda context, _: take_snapshot_and_copy_offsite(context)),
+    operations.DefragmentAll.route_to(lambda context, _: defragment_all(context)),
+    operations.CompactAndDefragment.route_to(lambda context, _: compact_and_defragment(context)),
+    operations.AutoDefragment.route_to(lambda context, _: auto_defragment(context)),
+    operations.SnapshotAndAutoDefragment.route_to(
+        lambda context, _: take_snapshot_and_copy_offsite(context) | auto_defragment(context)
+    ),
+    operations.ListUsers.route_to(lambda context, _: authentication.list_users_and_access_gaps(context)),
+    operations.AddUser.route_to(authentication.add_user),
+    operations.RemoveUser.route_to(lambda context, request: authentication.remove_user(context, request.user)),
+    operations.EnableAuthentication.route_to(lambda context, _: authentication.enable_authentication(context)),
+    operations.DisableAuthentication.route_to(lambda context, _: authentication.disable_authentication(context)),
+    operations.SurveyOldMembers.route_to(lambda context, _: adoption.survey_old_members(context)),
+    operations.RemoveOldMember.route_to(
+        lambda context, request: adoption.remove_next_old_member(context, request.members)
+    ),
+)  # fmt: skip
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:

@@ -53,9 +53,10 @@ from etcd_resize.errors import (
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
-from etcd_resize.model.prefix_restore import PREFIX_RESTORE_EVENT_KEY
-from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
+from etcd_resize.model.certificate_operations import ClientOperation, RenewStackCertificates
+from etcd_resize.model.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.records import State, parse_stack_name
+from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.recovery import prefix_restore, procedure
 from etcd_resize.resources import cluster, member
 from etcd_resize.resources.settings.handler import (
@@ -198,20 +199,20 @@ def handler(event: object, context: Any) -> Attributes | None:
     CloudFormation event does not come from a stack in this function's account. Raises Unfinished if Lambda must
     retry the event.
     """
-    if event == RENEW_CERTIFICATES_EVENT:
-        return _run_hourly_maintenance(create_services())
-    if isinstance(event, dict) and RECOVERY_EVENT_KEY in event:
+    if event == RenewStackCertificates().build_event():
+        return RenewStackCertificates.serialize_response(_run_hourly_maintenance(create_services()))
+    if isinstance(event, dict) and RecoveryRequest.envelope in event:
         return procedure.handle_recovery_request(
-            create_services(), event[RECOVERY_EVENT_KEY], get_time_budget(context)
+            create_services(), event[RecoveryRequest.envelope], get_time_budget(context)
         )
-    if isinstance(event, dict) and PREFIX_RESTORE_EVENT_KEY in event:
+    if isinstance(event, dict) and PrefixRestoreRequest.envelope in event:
         folder = PrefixRestoreFolder(os.environ["BUCKET"])
         return prefix_restore.handle_prefix_restore_request(
-            create_services(), folder, event[PREFIX_RESTORE_EVENT_KEY], get_time_budget(context)
+            create_services(), folder, event[PrefixRestoreRequest.envelope], get_time_budget(context)
         )
-    if isinstance(event, dict) and CLIENT_EVENT_KEY in event:
+    if isinstance(event, dict) and ClientOperation.envelope in event:
         return client_certificates.handle_client_certificate_request(
-            create_services(), event[CLIENT_EVENT_KEY], get_time_budget(context)
+            create_services(), event[ClientOperation.envelope], get_time_budget(context)
         )
     try:
         response.check_event_origin(

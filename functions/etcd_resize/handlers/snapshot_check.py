@@ -35,6 +35,7 @@ from etcd_resize.etcd import bolt, releases
 from etcd_resize.etcd.snapshot_file import disable_authentication, iter_revision_sizes
 from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
+from etcd_resize.model.maintenance_operations import CheckSnapshot, PrefixUsageReport, ReportPrefixUsage
 from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.planning import check_memory
 from etcd_resize.planning.housekeeping import describe_snapshot_mismatch, find_revision_regression
@@ -350,7 +351,7 @@ def _test_restore_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: L
     return contents.keys
 
 
-def report_key_prefix_usage(stack: Stack, limits: Limits) -> dict[str, Any]:
+def report_key_prefix_usage(stack: Stack, limits: Limits) -> PrefixUsageReport:
     """Return the size of each etcd key prefix in the newest snapshot, and its growth since an earlier one.
 
     Raises Refused if there is no snapshot.
@@ -400,6 +401,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     """Test-restore the newest snapshot, or report the size of its key prefixes for ``{"action": "prefixes"}``."""
     stack = Stack(create_services(), os.environ["STATE_PREFIX"])
     budget, memory_mb = get_time_budget(context), int(context.memory_limit_in_mb)
-    if isinstance(event, Mapping) and event.get("action") == "prefixes":
-        return report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
-    return verify_newest_snapshot_and_store_result(stack, budget, memory_mb)
+    if isinstance(event, Mapping) and event.get("action") == ReportPrefixUsage.wire_name:
+        return ReportPrefixUsage.serialize_response(
+            report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
+        )
+    return CheckSnapshot.serialize_response(verify_newest_snapshot_and_store_result(stack, budget, memory_mb))

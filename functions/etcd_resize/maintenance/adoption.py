@@ -8,22 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
-from typing import Any
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import InvalidRequest, Problem, Refused
+from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.renewal import build_member_identity
 from etcd_resize.model.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
 from etcd_resize.model.instance_status import READY
+from etcd_resize.model.maintenance_operations import AppliedSteps
 from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, MoveLeader, Plan, RemoveMember
-from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning import adoption
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.rules import Progress
@@ -45,8 +44,8 @@ def _connect_to_own_members(stack: Stack) -> Gateway:
     return stack.connect_to_endpoints(stack.state.endpoints)
 
 
-def survey_old_members(context: MaintenanceContext) -> dict[str, Any]:
-    """Examine the cluster and the clients of its old members, and return a serialized ``AdoptionSurvey``."""
+def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
+    """Examine the cluster and the clients of its old members."""
     stack, gateway = context.stack, _connect_to_own_members(context.stack)
     view, state = gateway.view(), stack.state
     old_members, blocker = adoption.list_old_members(view, state), adoption.find_removal_blocker(view, state)
@@ -56,7 +55,7 @@ def survey_old_members(context: MaintenanceContext) -> dict[str, Any]:
         (settings.get("AutoCompactionMode", ""), settings.get("AutoCompactionRetention", ""))
         for settings in (managed.launch_settings for managed in state.members)
     }
-    survey = AdoptionSurvey(
+    return AdoptionSurvey(
         _examine_old_members(stack, gateway, old_members) if old_members else (),
         len(own_voters),
         Problem("refused", blocker.reason, blocker.remedy) if blocker else None,
@@ -64,7 +63,6 @@ def survey_old_members(context: MaintenanceContext) -> dict[str, Any]:
         history.revision,
         tuple(sorted(compactions)),
     )
-    return to_dict(survey)
 
 
 def _examine_old_members(stack: Stack, gateway: Gateway, members: Sequence[Member]) -> tuple[OldMember, ...]:
@@ -91,11 +89,8 @@ def _read_activity(gateway: Gateway, members: Sequence[Member]) -> dict[str, Mem
     return {activity.member_id: activity for activity in gateway.fetch_activity(urls)}
 
 
-def remove_next_old_member(context: MaintenanceContext) -> dict[str, Any]:
-    """Remove one of the old members whose IDs the event lists, and return the steps that were taken."""
-    confirmed_ids = context.event.get("members")
-    if not isinstance(confirmed_ids, list):
-        raise InvalidRequest("the event must list the IDs of the old members in its field members")
+def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[int]) -> AppliedSteps:
+    """Remove one of the old members that have these IDs, and return the steps that were taken."""
     stack, gateway = context.stack, _connect_to_own_members(context.stack)
     clock, stabilization = stack.services.clock, stack.settings.stabilization_seconds
     timeout, applied_steps = stabilization + REMOVAL_TIMEOUT_SECONDS, list[str]()

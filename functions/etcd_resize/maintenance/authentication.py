@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import secrets
 from contextlib import suppress
-from typing import Any
 
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model import maintenance_operations as operations
 from etcd_resize.model.membership import User
 from etcd_resize.planning import clients, users
 from etcd_resize.planning.users import CERTIFICATE_USER, RESCUE_USER
@@ -33,7 +33,7 @@ def _get_reserved_user_names(context: MaintenanceContext) -> set[str]:
     return users.get_reserved_user_names(context.stack.cluster, context.stack.settings.user)
 
 
-def list_users_and_access_gaps(context: MaintenanceContext) -> dict[str, Any]:
+def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserListing:
     """List etcd's users with the keys that they can access.
 
     The result also says whether authentication is enabled, which key prefixes belong to no user, and which clients
@@ -69,19 +69,14 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> dict[str, Any]:
     }
 
 
-def add_user(context: MaintenanceContext) -> Attributes:
-    """Add the etcd user that the event describes, with access to one key prefix or with the role root.
-
-    The event has the keys ``user``, ``password``, and either ``prefix`` or ``"root": "yes"``. The result says
-    whether authentication is enabled, and names the other users who can read the same keys.
-    """
-    name, prefix, password = (str(context.event.get(key, "")) for key in ("user", "prefix", "password"))
-    if not password:
+def add_user(context: MaintenanceContext, request: operations.AddUser) -> operations.AddedUser:
+    """Add an etcd user with access to one key prefix, or with the role root."""
+    if not request.password:
         raise Refused("a user needs a password", "add it with etcd-resize user add")
     accounts, roles = _read_users_and_roles(context)
-    allowed_prefix = None if context.event.get("root") == "yes" else prefix
+    allowed_prefix = None if request.root == "yes" else request.prefix
     calls, other_readers = users.plan_add_user(
-        name, allowed_prefix, password, accounts, roles, _get_reserved_user_names(context)
+        request.user, allowed_prefix, request.password, accounts, roles, _get_reserved_user_names(context)
     )
     context.gateway.auth(*calls)
     return {
@@ -90,17 +85,16 @@ def add_user(context: MaintenanceContext) -> Attributes:
     }
 
 
-def remove_user(context: MaintenanceContext) -> Attributes:
-    """Remove the etcd user that the event names, together with the user's role."""
+def remove_user(context: MaintenanceContext, name: str) -> Attributes:
+    """Remove an etcd user, together with the user's role."""
     accounts, roles = _read_users_and_roles(context)
-    name = str(context.event.get("user", ""))
     context.gateway.auth(
         *users.plan_remove_user(name, accounts, roles, _get_reserved_user_names(context) - {RESCUE_USER})
     )
     return {"Removed": name}
 
 
-def enable_authentication(context: MaintenanceContext) -> Attributes:
+def enable_authentication(context: MaintenanceContext) -> operations.AuthenticationStatus:
     """Enable etcd's authentication, after creating root users for etcd and for the Lambda functions.
 
     If etcd then rejects the functions, authentication is disabled again, and the error is raised. A temporary
@@ -148,7 +142,7 @@ def enable_authentication(context: MaintenanceContext) -> Attributes:
     return {"Authentication": "enabled"}
 
 
-def disable_authentication(context: MaintenanceContext) -> Attributes:
+def disable_authentication(context: MaintenanceContext) -> operations.AuthenticationStatus:
     """Disable etcd's authentication, so that clients need no user. The users are kept."""
     context.gateway.auth(("AuthDisable", {}), changes=False)
     return {"Authentication": "disabled"}

@@ -19,10 +19,12 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance import renewal
+from etcd_resize.model import certificate_operations as operations
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import MoveLeader, Plan, RenewCertificate, RestartMember
-from etcd_resize.model.serialization import from_dict, json_keys, to_dict
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning import users
 from etcd_resize.planning.housekeeping import MemberTrust
@@ -32,39 +34,46 @@ RESTART_ATTEMPTS = 3
 
 logger = logging.getLogger(__name__)
 
-Reply = dict[str, Any]
 
-
-@json_keys(dry_run="check")
 @dataclass(frozen=True)
-class ClientCertRequest:
-    """The request that ``etcd-resize client`` sends."""
+class _Context:
+    """The stack, its certificate authority, and the number of seconds that are left for the request."""
 
-    stack: str
-    """The prefix of the stack's stored state."""
-    action: str
-    name: str = ""
-    dry_run: bool = False
-    """Whether the actions "add" and "renew" only report if they would be refused."""
-    proof: str = ""
-    """The SHA-256 of the shared bundle's private key. It is required because the permission to invoke the function
-    must not be enough to obtain a certificate."""
-    kubernetes: bool = False
-    secret: str = ""
-    old: bool = False
-    serial: str = ""
-    """The serial number of the only certificate to revoke, which is one that the command could not store."""
-    disconnects: bool = False
-    """Whether the command restarts the members next. It may also do that for an earlier revocation."""
+    stack: Stack
+    authority: CertificateAuthority
+    budget: float
 
 
-def handle_client_certificate_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
+ROUTES: Mapping[str, Route[_Context]] = index_routes(
+    operations.ListCertificates.route_to(lambda call, _: _list_certificates(call.stack, call.authority)),
+    operations.IssueCertificate.route_to(
+        lambda call, request: _issue_certificate(call.stack, call.authority, request)
+    ),
+    operations.RenewCertificate.route_to(
+        lambda call, request: _issue_certificate(call.stack, call.authority, request)
+    ),
+    operations.RevokeCertificates.route_to(
+        lambda call, request: _revoke_certificates_and_distribute_crl(call.stack, call.authority, request)
+    ),
+    operations.DisconnectClients.route_to(
+        lambda call, _: _restart_members_to_disconnect_clients(call.stack, call.authority, call.budget)
+    ),
+)
+
+
+def handle_client_certificate_request(
+    services: Services, event: Mapping[str, Any], budget: float
+) -> dict[str, Any]:
     """Issue, renew, revoke or list client certificates, or disconnect all clients, as ``event`` requests.
 
-    ``ClientCertRequest`` describes the event. A refusal is returned under the key "Refused", because a raised error
-    would fire an alarm.
+    The event is a serialized ``ClientOperation``. A refusal is returned under the key "Refused", because a raised
+    error would fire an alarm.
     """
-    request = from_dict(ClientCertRequest, event)
+    request = from_dict(operations.ClientOperation, event)
+    if not (route := ROUTES.get(str(event.get("action")))):
+        return {
+            "Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"
+        }
     stack = Stack(services, request.stack)
     try:
         stack.reload()
@@ -73,21 +82,13 @@ def handle_client_certificate_request(services: Services, event: Mapping[str, An
                 "a cluster without TLS has no certificates",
                 "give each client a user with etcd-resize user add",
             )
-        logger.info("client %s %r of %s", request.action, request.name, stack.prefix)
-        match request.action:
-            case "add" | "renew":
-                return _issue_certificate(stack, authority, request)
-            case "revoke":
-                return _revoke_certificates_and_distribute_crl(stack, authority, request)
-            case "disconnect":
-                return _restart_members_to_disconnect_clients(stack, authority, budget)
-            case _:
-                return _list_certificates(stack, authority)
+        logger.info("client %s %r of %s", route.operation.wire_name, request.name, stack.prefix)
+        return to_dict(route.handler(_Context(stack, authority, budget), from_dict(route.operation, event)))
     except EtcdResizeError as reason:
         return {"Refused": reason.full_message}
 
 
-def _list_certificates(stack: Stack, authority: CertificateAuthority) -> Reply:
+def _list_certificates(stack: Stack, authority: CertificateAuthority) -> operations.CertificateListing:
     """Return the issued client certificates, each with its current state.
 
     This first records the stack's shared client certificate in the registry, if it is not there yet.
@@ -95,26 +96,26 @@ def _list_certificates(stack: Stack, authority: CertificateAuthority) -> Reply:
     now, clients = stack.services.clock.time(), renewal.record_shared_client_certificate(stack, authority)
     return {
         "Certificates": [
-            {
-                **to_dict(issued),
-                "state": decisions.get_certificate_state(issued, authority.trusted_ca_numbers, now),
-            }
+            operations.ListedCertificate(
+                **vars(issued),
+                state=decisions.get_certificate_state(issued, authority.trusted_ca_numbers, now),
+            )
             for issued in clients.certificates
         ]
     }
 
 
-def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: ClientCertRequest) -> Reply:
-    """Issue or renew a client certificate, and return its files under the key "Files".
-
-    A renewal of the shared bundle returns no files, because the bucket has the newest bundle.
-    """
+def _issue_certificate(
+    stack: Stack, authority: CertificateAuthority, request: operations.IssueCertificate
+) -> operations.Issuance:
+    """Issue or renew a client certificate, and return its files."""
+    is_renewal = isinstance(request, operations.RenewCertificate)
     name, now = request.name, stack.services.clock.time()
     if not authority.matches_shared_key_checksum(request.proof):
         raise Refused(
             "the request does not prove access to the shared bundle", "run etcd-resize client again"
         )
-    if (request.action, name) == ("renew", SHARED_CLIENT_NAME):
+    if is_renewal and name == SHARED_CLIENT_NAME:
         if request.dry_run:
             return {"Kubernetes": False, "Secret": "", "Authentication": _read_authentication_status(stack)}
         renewal.record_shared_client_certificate(stack, authority, everywhere=True)
@@ -122,7 +123,7 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
 
     def check_and_get_certificate_to_renew(clients: ClientRegistry) -> IssuedCertificate | None:
         """Check that the request is allowed, and return the certificate that it renews, if any."""
-        if request.action == "renew":
+        if is_renewal:
             return decisions.require_unrevoked_certificates(clients, name)[-1]
         reserved_names = users.get_reserved_user_names(stack.cluster, stack.settings.user)
         decisions.check_new_client_name(clients, name, reserved_names, kubernetes=request.kubernetes)
@@ -139,7 +140,7 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         )
     if kubernetes:
         _ensure_kubernetes_root_user(stack, name, dry_run=request.dry_run)
-    reply = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
+    reply: operations.Issuance = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
     if request.dry_run:
         return {**reply, "Authentication": _read_authentication_status(stack)}
     signed = authority.issue_application_certificate(name, is_user=kubernetes)
@@ -190,8 +191,8 @@ def _ensure_kubernetes_root_user(stack: Stack, name: str, *, dry_run: bool) -> N
 
 
 def _revoke_certificates_and_distribute_crl(
-    stack: Stack, authority: CertificateAuthority, request: ClientCertRequest
-) -> Reply:
+    stack: Stack, authority: CertificateAuthority, request: operations.RevokeCertificates
+) -> operations.Revocation:
     """Revoke the requested client certificates, and send the new revocation list to the members.
 
     The key "Unfinished" in the reply says where the certificates may still work. Repeating the request retries
@@ -230,7 +231,7 @@ def _revoke_certificates_and_distribute_crl(
 
 def _restart_members_to_disconnect_clients(
     stack: Stack, authority: CertificateAuthority, budget: float
-) -> Reply:
+) -> operations.RestartedMembers:
     """Close all client connections by restarting the members one at a time.
 
     A revoked certificate keeps working on an open connection, and only a restart closes that connection. Raises

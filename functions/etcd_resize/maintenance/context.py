@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Retryable
@@ -14,14 +12,12 @@ from etcd_resize.model.membership import ClusterView
 
 @dataclass
 class MaintenanceContext:
-    """The stack, the connection, the deadline and the event of one maintenance action."""
+    """The stack, the connection and the deadline of one maintenance action."""
 
     stack: Stack
     gateway: Gateway
     deadline: float
     """The deadline in monotonic seconds."""
-    event: Mapping[str, Any]
-    """The Lambda event, with the name of the action and its arguments."""
 
     def read_view(self) -> ClusterView:
         """Return the cluster's current members and their health.

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from etcd_resize.engine import executor
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.link_check import plan_with_links
-from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import GaveUp, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan
 from etcd_resize.planning import housekeeping
@@ -24,12 +24,12 @@ RETRY_DELAY_SECONDS = 5.0
 """The pause before a failed step is attempted again. It is long enough for an election."""
 
 
-def defragment_all(context: MaintenanceContext) -> Attributes:
+def defragment_all(context: MaintenanceContext) -> UpkeepResponse:
     """Defragment all members. The result has the key "Warning" if their etcd version makes that risky."""
     return Defragmentation(context, automatic=False).run()
 
 
-def compact_and_defragment(context: MaintenanceContext) -> Attributes:
+def compact_and_defragment(context: MaintenanceContext) -> UpkeepResponse:
     """Discard the history of all keys, and defragment all members. No schedule runs this, only a user's command."""
     ControlLoop({}, context.stack.services.clock, context.deadline).run(
         context.read_view,
@@ -39,7 +39,7 @@ def compact_and_defragment(context: MaintenanceContext) -> Attributes:
     return {"Compacted": f"the history before revision {revision}", **defragment_all(context)}
 
 
-def auto_defragment(context: MaintenanceContext) -> Attributes:
+def auto_defragment(context: MaintenanceContext) -> UpkeepResponse:
     """Defragment the members that would gain enough space, if the cluster is in a safe state for that."""
     return Defragmentation(context, automatic=True).run()
 
@@ -62,7 +62,7 @@ class Defragmentation:
     """Whether the restart lock is held. It is acquired only before the first restart, so that a run without
     restarts is never refused."""
 
-    def run(self) -> Attributes:
+    def run(self) -> UpkeepResponse:
         """Defragment the members, and return their database sizes before and after."""
         context = self.context
         handlers: dict[type, StepHandler] = {
@@ -82,7 +82,7 @@ class Defragmentation:
             else f"{name}, which has left the cluster since"
             for name, size in self._sizes_before.items()
         ]
-        result = {"Defragmented": "; ".join(changes) or "none"}
+        result: UpkeepResponse = {"Defragmented": "; ".join(changes) or "none"}
         warning = releases.describe_defragmentation_risk(member.health.version for member in view.members)
         return {**result, "Warning": warning} if changes and warning else result
 

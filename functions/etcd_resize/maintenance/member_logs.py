@@ -9,14 +9,14 @@ from __future__ import annotations
 import logging
 import math
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from concurrent import futures
-from typing import Any
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.model import log_keys
 from etcd_resize.model.instance_status import UNREACHABLE
+from etcd_resize.model.maintenance_operations import LogUpload, LogUploads, UploadMemberLogs
 from etcd_resize.model.membership import ClusterView, Credentials, DesiredMember
 from etcd_resize.planning.member_logs import select_members_whose_log_to_save
 
@@ -30,45 +30,41 @@ SAVE_GRACE_SECONDS = 2.0
 logger = logging.getLogger(__name__)
 
 
-def upload_requested_logs(stack: Stack, event: Mapping[str, Any]) -> dict[str, Any]:
-    """Upload the log of each instance of the member that the event names, and return where the logs are.
+def upload_requested_logs(stack: Stack, request: UploadMemberLogs) -> LogUploads:
+    """Upload the log of each instance of the requested member, and return where the logs are.
 
-    The event has the keys "member" and "hours". A member has two instances while it is being replaced. The result
-    lists the stack's members under "Members", and one entry for each instance under "Logs". An entry has either a
-    "Key" or an "Error". A failed upload is not raised, because that would fire an alarm.
+    A member has two instances while it is being replaced. A failed upload is part of the result. Raises Refused if
+    the period is invalid, or if the stored state cannot be read.
     """
-    hours = event.get("hours", 1)
-    if not isinstance(hours, int | float) or not 0 < hours < math.inf:
-        return {"Refused": "the number of hours must be greater than 0"}
-    whole_hours = min(math.ceil(hours), log_keys.MAX_LOG_HOURS)
-    try:
-        members = [managed.desired for managed in stack.reload().members]
-    except Refused as reason:
-        return {"Refused": reason.full_message}
+    if not 0 < request.hours < math.inf:
+        raise Refused("the number of hours must be greater than 0", remedy="")
+    whole_hours = min(math.ceil(request.hours), log_keys.MAX_LOG_HOURS)
+    members = [managed.desired for managed in stack.reload().members]
     return {
         "Members": sorted({member.name for member in members}),
         "Logs": [
-            {"Instance": member.instance, **_try_upload_requested_log(stack, member, whole_hours)}
+            _try_upload_requested_log(stack, member, whole_hours)
             for member in members
-            if member.name == event.get("member")
+            if member.name == request.member
         ],
     }
 
 
-def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -> dict[str, str]:
-    """Upload the log of one instance, and return its S3 key under "Key", or the reason for a failure under "Error"."""
+def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -> LogUpload:
+    """Upload the log of one instance, and return its S3 key or the reason for a failure."""
     try:
         _check_agent_can_upload_log(stack, member)
         key, url = _presign_log_upload(stack, log_keys.REQUESTED_LOG_FOLDER, member)
         stack.services.proxy.upload_log(member.identity, url, hours, _read_function_credentials(stack))
     except EtcdResizeError as error:
+        reason = error.full_message
         if isinstance(error, Retryable) and not isinstance(error, Unreached) and not error.problem.remedy:
-            return {
-                "Error": f"{error.full_message}. If S3 has denied the upload, run etcd-resize role, and allow"
+            reason += (
+                ". If S3 has denied the upload, run etcd-resize role, and allow"
                 f" s3:PutObject on {log_keys.LOG_FOLDER}/* in the policy of the S3 endpoint"
-            }
-        return {"Error": error.full_message}
-    return {"Key": key}
+            )
+        return {"Instance": member.instance, "Error": reason}
+    return {"Instance": member.instance, "Key": key}
 
 
 def _check_agent_can_upload_log(stack: Stack, member: DesiredMember) -> None:

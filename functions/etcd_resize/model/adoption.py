@@ -13,8 +13,6 @@ SHARED_CA_WARNING = (
     "the stack keeps a copy of your certificate authority's key in its bucket, and any certificate of this CA can"
     " connect to etcd, even one that was issued for another service: see docs/guides/migrating.md#a-shared-ca"
 )
-SURVEY_ACTION, REMOVE_ACTION = "survey-old-members", "remove-old-member"
-"""The actions of the maintenance function from which the command composes an adoption."""
 CLIENT_WINDOW_SECONDS = 10.0
 """How long the requests to the old members are counted. This is the default length of Patroni's loop."""
 

@@ -9,8 +9,6 @@ from dataclasses import dataclass
 
 from etcd_resize.model.serialization import json_keys
 
-CLIENT_EVENT_KEY = "client"
-"""The key of the event with which ``etcd-resize client`` invokes ``Provider``."""
 SHARED_CLIENT_NAME = "shared"
 """The name of the shared client bundle that ``etcd-resize connect`` downloads."""
 

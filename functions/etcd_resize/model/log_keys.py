@@ -18,8 +18,6 @@ REQUESTED_LOG_FOLDER = f"{LOG_FOLDER}/requested"
 """The folder of the logs that ``etcd-resize logs`` requests. A lifecycle rule in template.yaml expires them."""
 SAVED_LOG_FOLDER = f"{LOG_FOLDER}/saved"
 """The folder of the logs of unhealthy members that have left. A lifecycle rule in template.yaml expires them."""
-UPLOAD_LOG_ACTION = "upload-log"
-"""The action of ``ClusterMaintenance`` that uploads a member's log."""
 MAX_LOG_HOURS = 9999
 """The longest period that an agent accepts."""
 

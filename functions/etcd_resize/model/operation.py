@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform, get_args
 
-from etcd_resize.model.serialization import from_json_value
+from etcd_resize.model.serialization import from_json_value, to_arguments, to_dict
 
 ResponseT = TypeVar("ResponseT")
 _ContextT = TypeVar("_ContextT")
@@ -43,6 +43,35 @@ class Operation(Generic[ResponseT]):
     def route_to(cls, handler: Callable[[_ContextT, Self], ResponseT]) -> Route[_ContextT]:
         """Pair this operation with its handler, which must accept the request and return the declared response."""
         return Route(cls, handler)
+
+
+class FunctionOperation(Operation[ResponseT]):
+    """A request that the command or a schedule sends to a function other than the proxy function.
+
+    These functions ignore an argument that they do not know. If that would be unsafe, declare a new operation.
+    """
+
+    function: ClassVar[str]
+    """The short name of the function, as ``etcd-resize logs`` uses it."""
+    wire_name: ClassVar[str] = ""
+    """The value of the key "action". Without a name, the event lacks that key."""
+    envelope: ClassVar[str] = ""
+    """The key under which the request is nested in the event, if any."""
+    refusal_keys: ClassVar[tuple[str, ...]] = ("Refused", "Nothing")
+    """The keys under which the function returns a reason instead of the response. A raised error would fire an
+    alarm."""
+    may_need_upgrade: ClassVar[bool] = False
+    """Whether the functions of an earlier release reject the event as invalid."""
+
+    def build_event(self) -> dict[str, Any]:
+        """Return the Lambda event. It lacks the arguments that have their default values."""
+        body = ({"action": self.wire_name} if self.wire_name else {}) | to_arguments(self)
+        return to_dict({self.envelope: body} if self.envelope else body)
+
+    @classmethod
+    def serialize_response(cls, response: ResponseT) -> dict[str, Any]:
+        """Convert the handler's result to JSON. This lets mypy check a handler that has no route."""
+        return to_dict(response)
 
 
 @dataclass(frozen=True)

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, TypedDict
 
-PREFIX_RESTORE_EVENT_KEY = "restore_prefix"
-"""The key of the Lambda event. It differs from the key of a recovery, because the functions of release 0.6 would
-ignore an additional field there, and restore the whole snapshot. They reject this event."""
+from etcd_resize.model.operation import FunctionOperation
+
 SNAPSHOT_FILE = "snapshot.db"
 """The name of the command's copy of the snapshot in the folder of a run."""
 PROOF_FILE = "restore-proof"
@@ -91,9 +90,22 @@ class PrefixRestoreProgress:
     """The planned keys that etcd has rejected because of their size."""
 
 
-@dataclass(frozen=True)
-class PrefixRestoreRequest:
+class PrefixRestoreReply(TypedDict, total=False):
+    """The plan after the actions "begin" and "compare", or the progress after the action "write"."""
+
+    Plan: PrefixRestorePlan
+    Obstacle: str
+    """The reason why a complete plan cannot be applied, or empty if it can."""
+    Progress: PrefixRestoreProgress
+
+
+class PrefixRestoreRequest(FunctionOperation[PrefixRestoreReply]):
     """A request of ``etcd-resize restore --prefix``."""
+
+    function = "resize"
+    # In the envelope of a recovery, release 0.6 would ignore the prefix, and restore the whole snapshot.
+    envelope = "restore_prefix"
+    may_need_upgrade = True
 
     stack: str
     """The prefix of the stack's stored state."""

@@ -191,11 +191,6 @@ class LockRecord:
     """Whether the event was refused, and none of its changes is still in progress."""
 
 
-RENEW_CERTIFICATES_EVENT = {"renew": True}
-"""The event that makes ``Provider`` renew certificates, and create its own certificate if that is missing."""
-RECOVERY_EVENT_KEY = "recover"
-"""The key of the event with which ``etcd-resize`` requests a recovery."""
-
 RecoveryPhase = Literal[
     "", "idle", "stopping", "stopped", "bootstrapping", "joining", "resuming", "replacing"
 ]

@@ -2,16 +2,41 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import TypedDict
 
-from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary, RecoverySource
+from etcd_resize.model.operation import FunctionOperation
+from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary, RecoveryPreview, RecoverySource
 from etcd_resize.model.serialization import json_keys
 
 
+class RecoveryReply(TypedDict, total=False):
+    """The response to a ``RecoveryRequest``. The keys that it has tell the outcome."""
+
+    Refused: str
+    """Why nothing was changed, or what went wrong."""
+    FailedSource: RecoverySource
+    """The member or snapshot that could not be restored. The command may ask for the next source."""
+    Unfinished: str
+    """Why the recovery did not finish before Lambda's timeout. The same request resumes it."""
+    Replace: str
+    """The members that the command must replace: a comma-separated list of names, "all", or empty."""
+    NoData: str
+    """The snapshot with which the command must send another request, because no member has its data any more."""
+    Outlook: RecoveryPreview
+    """The result of a dry run. Release 0.5 does not send it."""
+    Revision: str
+    """The revision of the snapshot of a dry run."""
+    Users: str
+    """What the snapshot of a dry run does to etcd's users: "replaced", "disabled", or empty."""
+
+
 @json_keys(run_id="run", dry_run="check", min_revision="least", keep_data_of="own_data")
-@dataclass(frozen=True)
-class RecoveryRequest:
+class RecoveryRequest(FunctionOperation[RecoveryReply]):
     """The request that ``etcd-resize repair`` or ``etcd-resize restore`` sends."""
+
+    function = "resize"
+    envelope = "recover"
+    refusal_keys = ()
 
     stack: str
     """The prefix of the stack's stored state."""

@@ -13,7 +13,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeAlias, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    Literal,
+    NotRequired,
+    TypeAlias,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 from etcd_resize.errors import REPORT_BUG_REMEDY, MalformedRecord
 
@@ -158,11 +169,25 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
     ]
 
 
+def _decode_typed_dict(record_type: Any, data: Any) -> dict[str, Any]:
+    """Check and convert the declared keys of a JSON object. Unknown keys are kept, so that they can be printed."""
+    values = dict(_check_type((dict,), data))
+    for key, annotation in get_type_hints(record_type, include_extras=True).items():
+        # With postponed annotations, __required_keys__ reflects only the argument `total`.
+        is_optional = get_origin(annotation) is NotRequired
+        if key in data:
+            decode = _build_decoder(get_args(annotation)[0] if is_optional else annotation)
+            values[key] = _decode_with_error_location(f".{key}", decode, data[key])
+        elif key in record_type.__required_keys__ and not is_optional:
+            raise _MismatchError(f"lacks the key {key}")
+    return values
+
+
 def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of type has one return.
     """Build a function that validates a JSON value and converts it to the type in ``annotation``."""
     origin, arguments = get_origin(annotation), get_args(annotation)
-    if is_dataclass(annotation):
-        return partial(_decode_dataclass, annotation)
+    if is_dataclass(annotation) or is_typeddict(annotation):
+        return partial(_decode_dataclass if is_dataclass(annotation) else _decode_typed_dict, annotation)
     if origin in {Union, UnionType} and arguments[1:] == (NoneType,):
         decode = _build_decoder(arguments[0])
         return lambda value: None if value is None else decode(value)

@@ -48,12 +48,13 @@ from etcd_resize.model.prefix_restore import (
     KeyTally,
     PrefixRestorePlan,
     PrefixRestoreProgress,
+    PrefixRestoreReply,
     PrefixRestoreRequest,
     format_proof_key,
     format_run_folder,
 )
 from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.recovery import prefix_restore as decisions
 from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
@@ -73,13 +74,12 @@ _RUN_PATTERN = re.compile(r"[0-9a-f]{32}")
 
 logger = logging.getLogger(__name__)
 
-Reply = dict[str, Any]
 _T = TypeVar("_T")
 
 
 def handle_prefix_restore_request(
     services: Services, folder: PrefixRestoreFolder, event: object, budget: float
-) -> Reply:
+) -> dict[str, Any]:
     """Run one action of ``etcd-resize restore --prefix`` within ``budget`` seconds, and return the reply.
 
     ``PrefixRestoreRequest`` describes the event. A refusal is returned under the key "Refused", because a raised
@@ -94,11 +94,11 @@ def handle_prefix_restore_request(
         restore = PrefixRestore(stack, folder, request, budget)
         logger.info("restore of a prefix in %s: %r", request.stack, request.action)
         if request.action == "begin":
-            return restore.begin()
+            return request.serialize_response(restore.begin())
         if request.action == "compare" and request.plan:
-            return restore.compare(request.plan)
+            return request.serialize_response(restore.compare(request.plan))
         if request.action == "write" and request.plan and request.plan.next_key is None:
-            return restore.write(request.plan, request.progress)
+            return request.serialize_response(restore.write(request.plan, request.progress))
     except EtcdResizeError as reason:
         return {"Refused": reason.full_message}
     return {"Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"}
@@ -141,17 +141,17 @@ class PrefixRestore:
         expected = hashlib.sha256(secret or b"").hexdigest()
         return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())
 
-    def begin(self) -> Reply:
+    def begin(self) -> PrefixRestoreReply:
         """Check that the cluster serves the functions, and return an empty plan with its current revision."""
         view = self._call_with_retries(self._read_view_with_quorum)
         page = self._call_with_retries(
             lambda: self._gateway.read_key_page(self._prefix, self._prefix + b"\0")
         )
-        return {"Plan": to_dict(PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix)))}
+        return {"Plan": PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix))}
 
     # --- The comparison ---
 
-    def compare(self, plan: PrefixRestorePlan) -> Reply:
+    def compare(self, plan: PrefixRestorePlan) -> PrefixRestoreReply:
         """Extend the plan until it is complete or the time is up. Each invocation takes at least one step.
 
         With a complete plan, the key "Obstacle" of the reply says why it cannot be applied, if there is a reason.
@@ -164,10 +164,10 @@ class PrefixRestore:
                 if self._clock.monotonic() >= self._deadline - COMPARE_RESERVE_SECONDS:
                     break
         if plan.next_key is not None:
-            return {"Plan": to_dict(plan)}
+            return {"Plan": plan}
         logger.info("the plan writes %d keys", plan.write_count)
         obstacle = self._find_write_obstacle(self._read_view_of_planned_cluster(plan), plan.batches)
-        return {"Plan": to_dict(plan), "Obstacle": obstacle.full_message if obstacle else ""}
+        return {"Plan": plan, "Obstacle": obstacle.full_message if obstacle else ""}
 
     def _compare_next_keys(
         self, plan: PrefixRestorePlan, index: SnapshotIndex, start: bytes
@@ -227,7 +227,7 @@ class PrefixRestore:
 
     # --- The writes ---
 
-    def write(self, plan: PrefixRestorePlan, progress: PrefixRestoreProgress) -> Reply:
+    def write(self, plan: PrefixRestorePlan, progress: PrefixRestoreProgress) -> PrefixRestoreReply:
         """Apply the next batches of the plan for a few seconds, and return the progress.
 
         If the plan overwrites keys, the first invocation only takes a snapshot, so that the command can name that
@@ -242,12 +242,12 @@ class PrefixRestore:
             if obstacle := self._find_write_obstacle(view, remaining):
                 raise obstacle
             if needs_backup:
-                return {"Progress": to_dict(replace(progress, backup_uri=self._take_backup(view)))}
+                return {"Progress": replace(progress, backup_uri=self._take_backup(view))}
             progress = self._apply_batch(remaining[0], progress)
             if self._clock.monotonic() >= deadline:
                 break
         logger.info("%d of %d keys are restored", progress.restored, plan.write_count)
-        return {"Progress": to_dict(progress)}
+        return {"Progress": progress}
 
     def _take_backup(self, view: ClusterView) -> str:
         try:

@@ -6,14 +6,12 @@ This module changes neither the cluster nor the stored state.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import RecoveryPreview
-from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
@@ -41,7 +39,7 @@ class RecoveryPreviewer:
     _request: RecoveryRequest
     _preparation: DataPreparation
 
-    def build_reply(self, state: State) -> dict[str, Any]:
+    def build_reply(self, state: State) -> RecoveryReply:
         """Observe the cluster, and return the reply to the dry run."""
         snapshot = self._preparation.requested_snapshot
         try:
@@ -51,14 +49,14 @@ class RecoveryPreviewer:
         except WorksElsewhere:
             if snapshot:
                 raise
-            return to_dict({"Outlook": RecoveryPreview(has_quorum=True)})
+            return {"Outlook": RecoveryPreview(has_quorum=True)}
         if snapshot:
             return self._preview_restore(state, observation, snapshot)
-        return to_dict({"Outlook": self._preview_repair(state, observation)})
+        return {"Outlook": self._preview_repair(state, observation)}
 
     def _preview_restore(
         self, state: State, observation: Observation, snapshot: RestoreSnapshot
-    ) -> dict[str, Any]:
+    ) -> RecoveryReply:
         """Return the reply for a restore.
 
         The reply also says what happens to etcd's users. They are "replaced" by those of the snapshot, or "disabled"
@@ -86,7 +84,7 @@ class RecoveryPreviewer:
                 managed.name for managed in running if managed not in survivors.responding_members
             )
             preview = replace(preview, silent_serving_members=tuple(silent))
-        return to_dict({"Revision": str(snapshot.revision), "Users": users, "Outlook": preview})
+        return {"Revision": str(snapshot.revision), "Users": users, "Outlook": preview}
 
     def _find_vanishing_users(self, state: State) -> tuple[str, ...] | None:
         """Return the cluster's users that the snapshot lacks, or None if either list cannot be read."""

@@ -43,8 +43,8 @@ from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd
 from etcd_resize.model.records import IDLE, State
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.recovery import phases
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
@@ -67,22 +67,13 @@ HEARTBEAT_INTERVAL_SECONDS = 15.0
 
 logger = logging.getLogger(__name__)
 
-Reply = dict[str, Any]
+
+def handle_recovery_request(services: Services, event: Mapping[str, Any], budget: float) -> dict[str, Any]:
+    """Preview or run the repair or restore that a serialized ``RecoveryRequest`` asks for, and return the reply."""
+    return RecoveryRequest.serialize_response(_preview_or_run_recovery(services, event, budget))
 
 
-def handle_recovery_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
-    """Preview or run the cluster repair or snapshot restore that ``event`` requests, and return the reply.
-
-    ``RecoveryRequest`` describes the event. The reply can have these keys:
-
-    - "Refused": why nothing was changed, or what went wrong
-    - "FailedSource", beside "Refused": the member or snapshot that could not be restored. The command may ask for the
-      next source
-    - "Unfinished": why the recovery did not finish before Lambda's timeout. The same request resumes it
-    - "Replace": the members that the command must replace
-    - "NoData": no member has its data any more. The command must send another request with this snapshot
-    - after a preview, "Outlook", and for a snapshot also its "Revision" and what happens to etcd's "Users"
-    """
+def _preview_or_run_recovery(services: Services, event: Mapping[str, Any], budget: float) -> RecoveryReply:
     try:
         request, deadline = from_dict(RecoveryRequest, event), services.clock.monotonic() + budget
         stack = Stack(services, request.stack)
@@ -94,8 +85,8 @@ def handle_recovery_request(services: Services, event: Mapping[str, Any], budget
             return RecoveryPreviewer(stack, request, preparation).build_reply(state)
         return _RecoveryProcedure(stack, request, preparation, deadline).run(state)
     except (GaveUp, Unfinished) as reason:
-        logger.warning("%s", reason.full_message)
-        return {"Unfinished" if isinstance(reason, Unfinished) else "Refused": reason.full_message}
+        logger.warning("%s", text := reason.full_message)
+        return {"Unfinished": text} if isinstance(reason, Unfinished) else {"Refused": text}
     except EtcdResizeError as reason:
         return {"Refused": reason.full_message}
 
@@ -135,7 +126,7 @@ class _RecoveryProcedure:
         self._failed_source: RecoverySource | None = None
         """The source of a repair from which the last attempt could not start the cluster."""
 
-    def run(self, state: State) -> Reply:
+    def run(self, state: State) -> RecoveryReply:
         """Repair or restore the cluster, and return the reply for the ``etcd-resize`` command.
 
         After a failure, the recovery is undone if that is safe. Another command can then start immediately.
@@ -154,14 +145,14 @@ class _RecoveryProcedure:
         except (Refused, Retryable) as reason:
             error = reason.with_context("the cluster is unchanged") if self._undo_or_release() else reason
             if self._failed_source:
-                return to_dict({"Refused": error.full_message, "FailedSource": self._failed_source})
+                return {"Refused": error.full_message, "FailedSource": self._failed_source}
             if error is reason:
                 raise
             raise error from reason
 
-    def _apply_steps_until_reply(self) -> Reply:
+    def _apply_steps_until_reply(self) -> RecoveryReply:
         """Decide and apply one step after the other, until a step returns the reply."""
-        handlers: dict[type, Callable[[Any], Reply | None]] = {
+        handlers: dict[type, Callable[[Any], RecoveryReply | None]] = {
             Refuse: self._refuse,
             phases.ReportLostMembers: lambda _: self._build_replace_reply(self._observation.view),
             phases.BeginRecovery: self._begin_recovery,
@@ -269,7 +260,7 @@ class _RecoveryProcedure:
             preparation.wait_for_patroni_demotion(data, self._stopped_at, self._write_heartbeat_if_due)
         self._progress = replace(self._progress, data=data)
 
-    def _report_no_data(self, step: phases.ReportNoData) -> Reply:
+    def _report_no_data(self, step: phases.ReportNoData) -> RecoveryReply:
         # Without any data, the recovery must end, because an unfinished one forbids deleting the stack.
         if not step.snapshot_uri and not self._try_resume_old_cluster():
             self._write_state_with_heartbeat(phases.enter_idle(self._stack.state))
@@ -288,7 +279,7 @@ class _RecoveryProcedure:
 
     # --- Steps that start the new cluster ---
 
-    def _await_new_instances(self, _: phases.AwaitNewInstances) -> Reply:
+    def _await_new_instances(self, _: phases.AwaitNewInstances) -> RecoveryReply:
         self._write_state_with_heartbeat(
             phases.enter_replacing(
                 self._stack.state, self._observation.survivors, self._data, self._clock.time()
@@ -303,7 +294,7 @@ class _RecoveryProcedure:
         self._executor.statuses |= self._observation.survivors.statuses
         self._progress = replace(self._progress, has_begun=True)
 
-    def _join_members(self, step: phases.JoinMembers) -> Reply | None:
+    def _join_members(self, step: phases.JoinMembers) -> RecoveryReply | None:
         """Add the members to the new cluster, end the recovery, and name the members that must be replaced.
 
         Returns None if the first member could not start the cluster, and another one should try.
@@ -450,13 +441,13 @@ class _RecoveryProcedure:
 
     # --- Replies ---
 
-    def _record_foreign_endpoints(self, view: ClusterView) -> Reply:
+    def _record_foreign_endpoints(self, view: ClusterView) -> RecoveryReply:
         """Store the endpoints of a cluster that works without this stack's members, for the next stack update."""
         response = tuple(build_cluster_attributes(view).items())
         self._stack.lock.write_state(replace(phases.enter_idle(self._stack.state), response=response))
         return self._build_replace_reply(view)
 
-    def _build_replace_reply(self, view: ClusterView | None) -> Reply:
+    def _build_replace_reply(self, view: ClusterView | None) -> RecoveryReply:
         """Return the reply that names the stack's members that are not in the cluster, or are unhealthy."""
         lost_names = [
             managed.name

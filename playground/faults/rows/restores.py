@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from etcd_resize.model.records import RECOVERY_EVENT_KEY
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
@@ -23,7 +22,7 @@ def check_denied_restore_keeps_original_cluster(
     )["Snapshot"]
     world.write_control_file("calls", world.build_aws_call_fault_rule(denied_path, "refuse"))
     request = {"stack": f"{world.stack}/stacks/{world.stack}", "run": denied_path, "snapshot": snapshot}
-    response = world.playground.invoke_function(world.stack, "Provider", {RECOVERY_EVENT_KEY: request})
+    response = world.playground.invoke_function(world.stack, "Provider", {"recover": request})
     world.expect(error_message in response.get("Refused", ""), f"the restore ended with {response}")
     world.wait_for_healthy_voters(len(members))
     world.expect(world.describe_members_by_id() == members, "the cluster has other members")

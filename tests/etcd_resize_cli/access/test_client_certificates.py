@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.access import bundles, client_certificates, connection, etcd_users
+from etcd_resize_cli.access import bundles, client_certificates, connection
 from tests.support.fakes.described_stack import STACK
 
 BUNDLE_FILES = {name: f"new {name}" for name in bundles.BUNDLE_FILE_NAMES.values()}
@@ -33,8 +33,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     for name in ("client", "connect", "user"):
         monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    for module in (client_certificates, etcd_users):
-        monkeypatch.setattr(module, "invoke_function_or_require_upgrade", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
     return requests
 
 

@@ -23,10 +23,10 @@ def test_each_restart_is_printed_if_the_user_may_follow_the_stack(
     log = [{"timestamp": 0, "message": f"{PLAN_LOG_PREFIX}{plan}"}]
     denied = ClientError({"Error": {"Code": "AccessDenied"}}, "DescribeStackEvents")
     list_events = Mock(return_value=iter(()), side_effect=None if may_read_events else denied)
-    invoke = Mock(side_effect=[{"Unfinished": []}, {"Restarted": ["etcd-2"]}])
+    invoke = Mock(side_effect=[{"Revoked": 1, "Unfinished": []}, {"Restarted": ["etcd-2"]}])
     monkeypatch.setattr(stack_watcher, "iter_stack_events", list_events)
     monkeypatch.setattr(stack_watcher, "fetch_log_events", Mock(return_value=log))
-    monkeypatch.setattr(client_certificates, "invoke_function_or_require_upgrade", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
     arguments = Namespace(action="revoke", client="orders", old=False, disconnect=True)
     client_certificates.run_client_command(Mock(), STACK, arguments)
     printed = capsys.readouterr()

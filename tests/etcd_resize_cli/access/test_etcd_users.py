@@ -8,7 +8,6 @@ import pytest
 import yaml
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.access import etcd_users
 from etcd_resize_cli.access.secrets_manager import SecretVersion
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import user as user_command
@@ -51,7 +50,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
             raise CommandError("the user taken exists")
         return {"Authentication": "disabled", "Others": ""}
 
-    monkeypatch.setattr(etcd_users, "invoke_function_or_require_upgrade", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
     return requests
 
 

@@ -14,7 +14,7 @@ import yaml
 
 from etcd_resize.maintenance import client_certificates as applications
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.access import client_certificates, connection, etcd_users
+from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.stacks import Stack
@@ -38,6 +38,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     cluster = TlsCluster(1)
 
     def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
+        assert "client" in event, "a user was added"
         return applications.handle_client_certificate_request(
             cluster.create_services(), {**event["client"], "stack": STATE_PREFIX}, 800.0
         )
@@ -58,10 +59,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
         "is_current_or_former_ca",
         lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
     )
-    monkeypatch.setattr(client_certificates, "invoke_function_or_require_upgrade", invoke)
-    monkeypatch.setattr(
-        etcd_users, "invoke_function_or_require_upgrade", lambda *_: pytest.fail("a user was added")
-    )
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
     return cluster
 
 

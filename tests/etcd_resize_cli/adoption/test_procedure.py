@@ -13,7 +13,6 @@ from rich.console import Console
 
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.adoption import REMOVE_ACTION
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.report import HealthReport, build_reported_member
 from etcd_resize_cli.adoption import procedure
@@ -63,7 +62,7 @@ class JoinedStack(FakeStack):
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> JoinedStack:
     world = JoinedStack()
-    monkeypatch.setattr(procedure, "invoke_function_or_require_upgrade", lambda *call: world.invoke(call[-1]))
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", lambda *call: world.invoke(call[-1]))
     monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(procedure, "find_instances", lambda *_: [])
     monkeypatch.setattr(procedure, "fetch_health_report", lambda *_: world.build_report())
@@ -170,9 +169,9 @@ def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
 
 def test_function_removes_only_one_confirmed_member_for_a_request(world: JoinedStack) -> None:
     with pytest.raises(InvalidRequest):
-        world.invoke({"action": REMOVE_ACTION})
+        world.invoke({"action": "remove-old-member"})
     with pytest.raises(Refused):
-        world.invoke({"action": REMOVE_ACTION, "members": [world.ids["etcd-1"]]})
+        world.invoke({"action": "remove-old-member", "members": [world.ids["etcd-1"]]})
     for _ in range(2):
-        world.invoke({"action": REMOVE_ACTION, "members": [world.ids[name] for name in OLD_MEMBERS]})
+        world.invoke({"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]})
     assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]

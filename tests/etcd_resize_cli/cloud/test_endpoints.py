@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.access import client_certificates, connection, etcd_users
+from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.endpoints import CHANGING_ADDRESSES_WARNING, describe_address_endpoints
 from etcd_resize_cli.cloud.stacks import Stack
 
@@ -67,8 +67,7 @@ def test_subcommand_warns_once_on_stderr_if_it_prints_addresses(
         f"etcd_resize_cli.subcommands.{command.split(maxsplit=1)[0]}.get_cluster_stack", lambda *_: stack
     )
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    for module in (client_certificates, etcd_users):
-        monkeypatch.setattr(module, "invoke_function_or_require_upgrade", lambda *_: response)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", lambda *_: response)
     assert main(command.split()) == 0
     printed = capsys.readouterr()
     assert printed.err.count(CHANGING_ADDRESSES_WARNING) == warnings

@@ -110,7 +110,9 @@ def make_recovery(
         account, make_stack(), Console(file=output, width=500), needs_confirmation=False
     )
     reply = to_dict({"Outlook": preview, "Replace": "etcd-3"})
-    monkeypatch.setattr(operations, "send_recovery_request", lambda _: reply)
+    monkeypatch.setattr(
+        operations, "send_recovery_request", lambda request: request.deserialize_response(reply)
+    )
     monkeypatch.setattr(operations, "fetch_health_report", lambda: parse_report({}))
     monkeypatch.setattr(operations, "describe_snapshot", lambda uri: uri)
     monkeypatch.setattr(operations, "copy_snapshot_for_restore", lambda uri: uri)

@@ -13,7 +13,6 @@ import pytest
 
 from etcd_resize.model.key_values import decode_key
 from etcd_resize.model.prefix_restore import (
-    PREFIX_RESTORE_EVENT_KEY,
     Batch,
     KeyTally,
     PrefixRestorePlan,
@@ -54,8 +53,8 @@ class ScriptedFunction:
     requests: list[dict[str, Any]] = field(default_factory=list)
 
     def invoke(self, _account: Account, _stack: Stack, _name: str, event: Mapping[str, Any]) -> Any:
-        assert [*event] == [PREFIX_RESTORE_EVENT_KEY]
-        self.requests.append(event[PREFIX_RESTORE_EVENT_KEY])
+        assert [*event] == ["restore_prefix"]
+        self.requests.append(event["restore_prefix"])
         if self.requests[-1]["action"] == "create-secret" and self.responses[0] is BEGUN:
             return {}
         if isinstance(response := self.responses.pop(0), BaseException):

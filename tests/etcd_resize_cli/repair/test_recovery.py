@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import time
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -16,6 +15,7 @@ from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.report_parser import parse_report
@@ -104,16 +104,16 @@ def test_release_0_6_preview_does_not_hide_unknown_data(monkeypatch: pytest.Monk
     get_host(world, 1).is_disk_full = True
     outlook = to_dict(RecoveryPreview(sources=(RecoverySource(uri=world.bucket.snapshots[0], revision=1),)))
     del outlook["unusable_members"]
-    requests = list[Mapping[str, Any]]()
+    requests = list[RecoveryRequest]()
 
-    def reply_as_release_0_6(_: SimulatedOperations, request: Mapping[str, Any]) -> dict[str, Any]:
+    def reply_as_release_0_6(_: SimulatedOperations, request: RecoveryRequest) -> RecoveryReply:
         requests.append(request)
-        return {"Outlook": outlook} if request.get("check") else {"Replace": "all"}
+        return request.deserialize_response({"Outlook": outlook} if request.dry_run else {"Replace": "all"})
 
     monkeypatch.setattr(SimulatedOperations, "send_recovery_request", reply_as_release_0_6)
     with pytest.raises(CommandError, match="--give-up etcd-1"):
         repair(world)
-    assert [request.get("check") for request in requests] == [True]
+    assert [request.dry_run for request in requests] == [True]
     assert (
         Recovery(SimulatedOperations(world), give_up=["etcd-1"]).recover_quorum(
             parse_report({"recovering": True})

@@ -77,11 +77,12 @@ class FakeCluster:
             [*select_recent_restarts(from_dict(PlannedRestarts, stored), time.time())]
         )
 
-    def send_list(self, *_: object) -> None:
+    def send_list(self, *_: object) -> dict[str, str]:
         if not self.may_invoke_provider:
             raise ClientError({"Error": {"Code": "AccessDeniedException"}}, "Invoke")
         self.calls.append("send list")
         self.lacking_list &= self.down
+        return {}
 
     def restart(self, *names: str, tls: str = "on") -> str:
         output, account = io.StringIO(), Mock(client=lambda _: self)
@@ -94,7 +95,7 @@ class FakeCluster:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
-    monkeypatch.setattr(procedure, "invoke_function", fake.send_list)
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", fake.send_list)
     monkeypatch.setattr(procedure.members, "list_instances", fake.list_instances)
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)
     return fake

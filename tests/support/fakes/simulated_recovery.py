@@ -25,7 +25,8 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.instance_status import UNKNOWN, InstanceStatus
 from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import Identity, compute_quorum_size
-from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
@@ -33,7 +34,7 @@ from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
-from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.instances import InstanceControl
@@ -316,9 +317,9 @@ class SimulatedStack(FakeStack):
             return serialize_report(report)
         if name == "upkeep":
             return run_maintenance_action(self.stack(), event, self.budget)
-        if event == RENEW_CERTIFICATES_EVENT:
+        if event == {"renew": True}:
             return renew_certificates_of_all_stacks(self.create_services())
-        return handle_recovery_request(self.create_services(), event[RECOVERY_EVENT_KEY], self.budget)
+        return handle_recovery_request(self.create_services(), event["recover"], self.budget)
 
 
 class SimulatedInstanceControl(InstanceControl):
@@ -438,8 +439,8 @@ class SimulatedOperations(StackOperations):
     def plan_certificate_renewal_retry(self) -> list[Repair]:
         return []
 
-    def send_recovery_request(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        return invoke_function(self.account, self.stack, "resize", {RECOVERY_EVENT_KEY: request})
+    def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
+        return send_request(self.account, self.stack, request)
 
     def take_last_snapshot(self) -> None:
         self._world.take_snapshot()

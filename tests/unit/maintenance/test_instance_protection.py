@@ -8,7 +8,6 @@ import pytest
 
 from etcd_resize.handlers import provider
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
-from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.stack import FakeStack
 
@@ -24,7 +23,7 @@ def create_cluster_with_unprotected_instance() -> tuple[FakeStack, str]:
 def test_hourly_run_restores_lifted_protection(monkeypatch: pytest.MonkeyPatch) -> None:
     world, instance = create_cluster_with_unprotected_instance()
     monkeypatch.setattr(provider, "create_services", lambda: world.stack().services)
-    provider.handler(RENEW_CERTIFICATES_EVENT, None)
+    provider.handler({"renew": True}, None)
     assert instance in world.instances.protected
 
 

@@ -40,7 +40,7 @@ def create_cluster(size: int = 3) -> FakeStack:
 
 def request_log(world: FakeStack, status: InstanceStatus, **fields: object) -> dict[str, Any]:
     world.get_statuses = lambda identities: dict.fromkeys(identities, status)  # type: ignore[method-assign]
-    event = {"action": log_keys.UPLOAD_LOG_ACTION, "member": "etcd-2", "hours": 1.5, **fields}
+    event = {"action": "upload-log", "member": "etcd-2", "hours": 1.5, **fields}
     return run_maintenance_action(world.stack(), event, 60.0)
 
 
@@ -74,7 +74,8 @@ def test_unknown_member_has_no_logs() -> None:
 
 @pytest.mark.parametrize("hours", [0, -1, float("nan"), float("inf"), "1", None])
 def test_invalid_period_is_refused(hours: object) -> None:
-    assert "greater than 0" in request_log(create_cluster(1), InstanceStatus(), hours=hours)["Refused"]
+    reason = request_log(create_cluster(1), InstanceStatus(), hours=hours)["Refused"]
+    assert ("greater than 0" if isinstance(hours, int | float) else "hours must be a number") in reason
 
 
 def test_only_the_log_of_an_unhealthy_member_is_saved(uploads: list[tuple[str, str, int]]) -> None:

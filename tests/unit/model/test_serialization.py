@@ -16,7 +16,6 @@ import pytest
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import MalformedRecord, Problem
-from etcd_resize.maintenance.client_certificates import ClientCertRequest
 from etcd_resize.model import membership, records
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.instance_status import InstanceStatus
@@ -116,7 +115,6 @@ SERIALIZED_TYPES = {
     InstanceStatus: "model/specs.py:InstanceStatus",
     RecoveryPreview: "model/outlook.py:Outlook",
     RecoveryRequest: "recovery.py:Asked",
-    ClientCertRequest: "upkeep/applications.py:Asked",
     Problem: "errors.py:Problem",
 }
 """Each dataclass that is stored or sent as a whole document, with its location in release 0.6."""

@@ -13,11 +13,10 @@ After each sequence, a user follows the advice of ``etcd-resize status`` until t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any
 
 import pytest
 from cryptography import x509
@@ -27,6 +26,7 @@ from hypothesis.stateful import initialize, invariant, rule, run_state_machine_a
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
+from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis import findings
@@ -437,10 +437,10 @@ def test_sequences_find_a_repair_that_insists_on_a_damaged_source(monkeypatch: p
     """Remove the fix: the command does not learn which source has failed, so it chooses that source again."""
     send_request = SimulatedOperations.send_recovery_request
 
-    def hide_failed_source(operations: SimulatedOperations, request: Mapping[str, Any]) -> dict[str, Any]:
-        return {
-            key: value for key, value in send_request(operations, request).items() if key != "FailedSource"
-        }
+    def hide_failed_source(operations: SimulatedOperations, request: RecoveryRequest) -> RecoveryReply:
+        reply = send_request(operations, request)
+        reply.pop("FailedSource", None)
+        return reply
 
     monkeypatch.setattr(SimulatedOperations, "send_recovery_request", hide_failed_source)
     with pytest.raises(AssertionError, match=r"(?s)the advice does not end.*cannot restore data"):

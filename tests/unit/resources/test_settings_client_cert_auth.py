@@ -32,7 +32,7 @@ def test_member_without_it_blocks_logins_by_certificate_until_it_is_replaced(par
     assert "ClientCertAuth=on" in invoke_action(world, "add", "kube", kubernetes=True)["Refused"]
     stack = world.stack()
     with pytest.raises(Refused, match="with ClientCertAuth=off, the functions need a user"):
-        enable_authentication(MaintenanceContext(stack, stack.connect(stack.state), 0.0, {}))
+        enable_authentication(MaintenanceContext(stack, stack.connect(stack.state), 0.0))
 
 
 def test_snapshot_with_authentication_needs_a_password() -> None:

@@ -1,0 +1,176 @@
+"""Declare the operations of the functions ``ClusterMaintenance``, ``SnapshotCheck`` and ``ClusterHealth``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NotRequired, TypedDict
+
+from etcd_resize.model.adoption import AdoptionSurvey
+from etcd_resize.model.operation import FunctionOperation, ResponseT
+
+
+class MaintenanceOperation(FunctionOperation[ResponseT]):
+    """A request to ``ClusterMaintenance``. Until the cluster has data, the response has only the key "Nothing"."""
+
+    function = "upkeep"
+    may_need_upgrade = True
+
+
+class UpkeepResponse(TypedDict, total=False):
+    """The URI and the source member of a snapshot, and descriptions of a compaction and a defragmentation."""
+
+    Snapshot: str
+    Source: str
+    Compacted: str
+    Defragmented: str
+    Warning: str
+    Nothing: str
+
+
+class UpkeepOperation(MaintenanceOperation[UpkeepResponse]):
+    """A request for routine work, for which it is no error that the cluster has no data yet."""
+
+    refusal_keys = ()
+
+
+class TakeSnapshot(UpkeepOperation, wire_name="snapshot"):
+    """Store a snapshot in the stack's bucket, and copy it to the offsite bucket."""
+
+    may_need_upgrade = False
+
+
+class DefragmentAll(UpkeepOperation, wire_name="defragment"):
+    """Defragment all members, one at a time."""
+
+
+class CompactAndDefragment(UpkeepOperation, wire_name="compact"):
+    """Discard the history of all keys, and defragment all members."""
+
+
+class AutoDefragment(UpkeepOperation, wire_name="tidy"):
+    """Defragment the members that would gain enough space. The schedule sends this if snapshots are off."""
+
+
+class SnapshotAndAutoDefragment(UpkeepOperation, wire_name="upkeep"):
+    """Take a snapshot, and then defragment where that is useful. The schedule sends this if snapshots are on."""
+
+
+class AuthenticationStatus(TypedDict):
+    """Whether etcd's authentication is "enabled" or "disabled"."""
+
+    Authentication: str
+
+
+class UserListing(AuthenticationStatus):
+    """The keys that each user can access, the prefixes that have no user, and the clients that have no user."""
+
+    Users: dict[str, str]
+    Unowned: list[str]
+    LockedOut: NotRequired[list[str]]
+
+
+class AddedUser(AuthenticationStatus):
+    """The other users who can read the new user's keys, as a comma-separated list."""
+
+    Others: str
+
+
+class ListUsers(MaintenanceOperation[UserListing], wire_name="list-users"):
+    """List etcd's users."""
+
+
+class AddUser(MaintenanceOperation[AddedUser], wire_name="add-user"):
+    """Add a user who has access to one key prefix, or who has the role root if ``root`` is "yes"."""
+
+    user: str = ""
+    password: str = ""
+    prefix: str = ""
+    root: str = ""
+
+
+class RemoveUser(MaintenanceOperation[dict[str, str]], wire_name="remove-user"):
+    """Remove a user and the user's role."""
+
+    user: str = ""
+
+
+class EnableAuthentication(MaintenanceOperation[AuthenticationStatus], wire_name="enable-auth"):
+    """Enable etcd's authentication."""
+
+
+class DisableAuthentication(MaintenanceOperation[AuthenticationStatus], wire_name="disable-auth"):
+    """Disable etcd's authentication."""
+
+
+class SurveyOldMembers(MaintenanceOperation[AdoptionSurvey], wire_name="survey-old-members"):
+    """Examine the old members of a cluster that the stack has joined."""
+
+
+class AppliedSteps(TypedDict):
+    """The descriptions of the steps that were taken."""
+
+    Steps: list[str]
+
+
+class RemoveOldMember(MaintenanceOperation[AppliedSteps], wire_name="remove-old-member"):
+    """Remove one of the old members whose IDs the user has confirmed."""
+
+    members: Sequence[int]
+
+
+class LogUpload(TypedDict):
+    """The S3 key of the log that an instance has uploaded, or the reason why the upload has failed."""
+
+    Instance: str
+    Key: NotRequired[str]
+    Error: NotRequired[str]
+
+
+class LogUploads(TypedDict):
+    """The names of all members of the stack, and one upload for each instance of the requested member."""
+
+    Members: list[str]
+    Logs: list[LogUpload]
+
+
+class UploadMemberLogs(MaintenanceOperation[LogUploads], wire_name="upload-log"):
+    """Make the instances of a member upload etcd's log of the last ``hours``."""
+
+    member: str = ""
+    hours: float = 1
+
+
+class CheckSnapshot(FunctionOperation[dict[str, str]]):
+    """Check the newest snapshot. Every event that names no other operation does this."""
+
+    function = "check"
+    refusal_keys = ()
+
+
+class PrefixUsageReport(TypedDict, total=False):
+    """The times of the compared snapshots, and the rows of ``build_usage_rows``. Release 0.4 returns neither."""
+
+    Snapshots: list[str]
+    Prefixes: list[tuple[str, int, int, int, int]]
+
+
+class ReportPrefixUsage(FunctionOperation[PrefixUsageReport], wire_name="prefixes"):
+    """Measure how much space the keys under each prefix use in the newest snapshot."""
+
+    function = "check"
+    refusal_keys = ()
+
+
+class CheckHealth(FunctionOperation[dict[str, Any]]):
+    """Check the cluster as the schedule does, which can replace a member.
+
+    The response is a serialized ``HealthReport``. Its form depends on the release, so ``parse_report`` reads it.
+    """
+
+    function = "health"
+
+
+class ReadHealthReport(CheckHealth, wire_name="look"):
+    """Return the health report, and change nothing. With ``test_write``, write one key through each member."""
+
+    test_write: bool = False

@@ -1,0 +1,176 @@
+"""Test that the command's requests and their responses keep the JSON of release 0.8."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Iterator
+from dataclasses import fields
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.handlers import maintenance
+from etcd_resize.maintenance import client_certificates
+from etcd_resize.model import certificate_operations as certificates
+from etcd_resize.model import maintenance_operations as upkeep
+from etcd_resize.model.operation import FunctionOperation
+from etcd_resize.model.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
+from etcd_resize_cli.cloud.stacks import send_request
+from etcd_resize_cli.errors import CommandError
+from tests.support.fakes.described_stack import STACK
+
+CLIENT = {"stack": "s", "name": "orders"}
+CERTIFICATE = {
+    "name": "orders", "serial": "1a", "expires": 1.5, "authorities": [1], "kubernetes": False, "secret": "",
+    "revoked": False, "state": "valid",
+}  # fmt: skip
+RECOVERY = {
+    "stack": "s",
+    "run": "r",
+    "leases": "auto",
+    "give_up": [],
+    "failed_sources": [],
+    "unstopped_instances": [],
+}
+
+RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any]]] = [
+    (upkeep.TakeSnapshot(), "upkeep", {"action": "snapshot"}, {"Snapshot": "s3://b/k", "Source": "etcd-2"}),
+    (upkeep.TakeSnapshot(), "upkeep", {"action": "snapshot"}, {"Nothing": "the cluster is not complete yet"}),
+    (upkeep.DefragmentAll(), "upkeep", {"action": "defragment"}, {"Defragmented": "none", "Warning": "risky"}),
+    (upkeep.CompactAndDefragment(), "upkeep", {"action": "compact"}, {"Compacted": "all", "Defragmented": "none"}),
+    (upkeep.AutoDefragment(), "upkeep", {"action": "tidy"}, {"Defragmented": "none"}),
+    (upkeep.SnapshotAndAutoDefragment(), "upkeep", {"action": "upkeep"}, {"Snapshot": "s3://b/k"}),
+    (upkeep.ListUsers(), "upkeep", {"action": "list-users"},
+     {"Authentication": "enabled", "Users": {"orders": "/a/"}, "Unowned": ["/b/"], "LockedOut": ["c"]}),
+    (upkeep.AddUser("orders", "p", "/a/"), "upkeep",
+     {"action": "add-user", "user": "orders", "password": "p", "prefix": "/a/"},
+     {"Authentication": "enabled", "Others": ""}),
+    (upkeep.AddUser("admin", "p", root="yes"), "upkeep",
+     {"action": "add-user", "user": "admin", "password": "p", "root": "yes"},
+     {"Authentication": "disabled", "Others": "orders"}),
+    (upkeep.RemoveUser("orders"), "upkeep", {"action": "remove-user", "user": "orders"}, {"Removed": "orders"}),
+    (upkeep.EnableAuthentication(), "upkeep", {"action": "enable-auth"}, {"Authentication": "enabled"}),
+    (upkeep.DisableAuthentication(), "upkeep", {"action": "disable-auth"}, {"Authentication": "disabled"}),
+    (upkeep.SurveyOldMembers(), "upkeep", {"action": "survey-old-members"},
+     {"old_members": [], "own_voters": 3, "blocker": None, "oldest_revision": 1,
+      "revision": 7, "compactions": [["periodic", "1h"]]}),
+    (upkeep.RemoveOldMember([2**63]), "upkeep", {"action": "remove-old-member", "members": [2**63]}, {"Steps": ["a"]}),
+    (upkeep.UploadMemberLogs("etcd-1", 0.5), "upkeep", {"action": "upload-log", "member": "etcd-1", "hours": 0.5},
+     {"Members": ["etcd-1"], "Logs": [{"Instance": "i-1", "Key": "k"}, {"Instance": "i-2", "Error": "e"}]}),
+    (upkeep.CheckSnapshot(), "check", {}, {"Checked": "s3://b/k", "Keys": "3", "Seconds": "0.5"}),
+    (upkeep.ReportPrefixUsage(), "check", {"action": "prefixes"},
+     {"Snapshots": ["today"], "Prefixes": [["/a/", 1, 2, 3, -4]]}),
+    (upkeep.CheckHealth(), "health", {}, {"text": ["healthy"]}),
+    (upkeep.ReadHealthReport(), "health", {"action": "look", "test_write": False}, {"text": ["healthy"]}),
+    (upkeep.ReadHealthReport(test_write=True), "health", {"action": "look", "test_write": True}, {"text": []}),
+    (certificates.RenewStackCertificates(), "resize", {"renew": True}, {"etcd/stacks/etcd": "etcd-1"}),
+    (certificates.ListCertificates("s"), "resize", {"client": {"stack": "s", "action": "list", "name": ""}},
+     {"Certificates": [CERTIFICATE]}),
+    (certificates.IssueCertificate("s", "orders", dry_run=True, proof="p", kubernetes=True), "resize",
+     {"client": {**CLIENT, "action": "add", "check": True, "kubernetes": True, "proof": "p"}},
+     {"Kubernetes": True, "Secret": "", "Authentication": "enabled"}),
+    (certificates.RenewCertificate("s", "orders", proof="p", secret="arn"), "resize",
+     {"client": {**CLIENT, "action": "renew", "kubernetes": False, "secret": "arn", "proof": "p"}},
+     {"Kubernetes": False, "Secret": "arn", "Files": {"ca.pem": "text"}, "Serial": "1a", "Expires": 1.5}),
+    (certificates.RevokeCertificates("s", "orders", old=True, disconnects=True), "resize",
+     {"client": {**CLIENT, "action": "revoke", "old": True, "disconnects": True}}, {"Revoked": 1, "Unfinished": []}),
+    (certificates.RevokeCertificates("s", "orders", serial="1a"), "resize",
+     {"client": {**CLIENT, "action": "revoke", "serial": "1a"}}, {"Revoked": 1, "Unfinished": ["etcd-2"]}),
+    (certificates.DisconnectClients("s", "orders"), "resize", {"client": {**CLIENT, "action": "disconnect"}},
+     {"Restarted": ["etcd-1"]}),
+    (RecoveryRequest("s", "r", "s3://b/k", dry_run=True, pause_patroni=True), "resize",
+     {"recover": {**RECOVERY, "snapshot": "s3://b/k", "check": True, "pause_patroni": True}},
+     {"Revision": "7", "Users": "replaced"}),
+    (RecoveryRequest("s", "r", leases="keep", min_revision=0, keep_data_of="etcd-1", give_up=("etcd-2",)), "resize",
+     {"recover": {**RECOVERY, "leases": "keep", "give_up": ["etcd-2"], "least": 0, "own_data": "etcd-1"}},
+     {"Refused": "it has failed"}),
+    (PrefixRestoreRequest("s", "r", "create-secret", "", "Lw==", "s3://b/k"), "resize",
+     {"restore_prefix": {"stack": "s", "run": "r", "action": "create-secret", "proof": "", "prefix": "Lw==",
+                         "source": "s3://b/k", "overwrite": False, "plan": None}}, {}),
+]  # fmt: skip
+"""Each request with the function, the event and a response of release 0.8. Never change the JSON."""
+
+
+def create_account(response: object, *, failed: bool = False) -> Mock:
+    """Return an account whose Lambda functions all return ``response``."""
+    account = Mock()
+    payload = {"Payload": io.BytesIO(json.dumps(response).encode())}
+    account.client().invoke.return_value = {**payload, "FunctionError": "Unhandled"} if failed else payload
+    return account
+
+
+@pytest.mark.parametrize(("operation", "function", "event", "response"), RECORDING)
+def test_request_and_response_have_the_recorded_json(
+    operation: FunctionOperation[Any], function: str, event: dict[str, Any], response: dict[str, Any]
+) -> None:
+    """Release 0.8 also sent some arguments that had their default values, which every release supplies itself."""
+    account = create_account(response)
+    assert to_dict(send_request(account, STACK, operation)).items() >= response.items()
+    invocation = account.client().invoke.call_args.kwargs
+    assert invocation["FunctionName"] == f"{STACK.name}-etcd-{function}"
+    operation_type: Any = type(operation)
+    sent, recorded = json.loads(invocation["Payload"]), event
+    if operation.envelope:
+        sent, recorded = sent[operation.envelope], recorded[operation.envelope]
+    keys = map_fields_to_json_keys(operation_type)
+    defaults = {keys[field.name]: field.default for field in fields(operation_type)}
+    assert sent == {
+        key: value
+        for key, value in recorded.items()
+        if defaults.get(key, ...) != (() if value == [] else value)
+    }
+    assert to_dict(from_dict(operation_type, recorded)) == to_dict(operation)
+
+
+def iter_subclasses(base: type[Any]) -> Iterator[type[Any]]:
+    for subclass in base.__subclasses__():
+        yield subclass
+        yield from iter_subclasses(subclass)
+
+
+def test_each_declared_operation_has_a_handler_and_a_recording() -> None:
+    routes = (*maintenance.ROUTES.values(), *client_certificates.ROUTES.values())
+    named = {
+        operation
+        for base in (upkeep.MaintenanceOperation, certificates.ClientOperation)
+        for operation in iter_subclasses(base)
+        if operation.wire_name
+    }
+    assert named == {upkeep.UploadMemberLogs, *(route.operation for route in routes)}
+    leaves = {operation for operation in iter_subclasses(FunctionOperation) if not operation.__subclasses__()}
+    assert named | leaves <= {type(row[0]) for row in RECORDING}
+
+
+@pytest.mark.parametrize(
+    ("response", "reason"),
+    [
+        ({"Refused": "the reason"}, "^the reason$"),
+        ({"Nothing": "the cluster is not complete yet"}, "^the cluster is not complete yet$"),
+        ({"Authentication": "enabled", "Users": {}}, "the response to ListUsers: .* lacks the key Unowned"),
+        ({"Authentication": "enabled", "Users": {}, "Unowned": "/a/"}, "Unowned must be a list, but is a string"),
+    ],
+)  # fmt: skip
+def test_refusal_or_unexpected_response_becomes_one_message(response: object, reason: str) -> None:
+    with pytest.raises(CommandError, match=reason):
+        send_request(create_account(response), STACK, upkeep.ListUsers())
+
+
+def test_response_may_lack_optional_keys_and_keeps_unknown_keys() -> None:
+    response = {"Authentication": "enabled", "Users": {}, "Unowned": [], "Later": 1}
+    assert to_dict(send_request(create_account(response), STACK, upkeep.ListUsers())) == response
+
+
+@pytest.mark.parametrize(
+    ("operation", "reason"),
+    [(upkeep.ListUsers(), "an earlier release"), (upkeep.TakeSnapshot(), "^invalid$")],
+)
+def test_invalid_request_suggests_an_upgrade_only_if_some_release_lacks_the_operation(
+    operation: FunctionOperation[Any], reason: str
+) -> None:
+    account = create_account({"errorType": "InvalidRequest", "errorMessage": "invalid"}, failed=True)
+    with pytest.raises(CommandError, match=reason):
+        send_request(account, STACK, operation)
