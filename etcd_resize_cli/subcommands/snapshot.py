@@ -32,5 +32,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
     if arguments.check:
-        print_function_response(send_request(account, stack, CheckSnapshot()))
+        check_result = send_request(account, stack, CheckSnapshot())
+        print_function_response(check_result)
     return 0

@@ -246,7 +246,8 @@ class Gateway:
 
     def find_patroni_prefixes(self, keys: Iterable[bytes]) -> set[bytes]:
         """Return the prefixes of the Patroni clusters whose marker keys are among these keys."""
-        return {*map(decode_key, self._call(operations.FindPatroniPrefixes([*map(encode_key, keys)])))}
+        prefixes = self._call(operations.FindPatroniPrefixes([*map(encode_key, keys)]))
+        return {*map(decode_key, prefixes)}
 
     def read_key_page(self, start: bytes, end: bytes) -> KeyPage:
         """Read the first keys of a range, without their values. The range includes its start and excludes its end."""

@@ -42,7 +42,7 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers
@@ -279,7 +279,7 @@ class _Invocation:
         Raises Refused if the operation or one of its arguments is unknown, because a later release has sent it.
         """
         event, route = self._event, ROUTES.get(self._event.operation)
-        if not route or event.arguments.keys() - map_fields_to_json_keys(route.operation).values():
+        if not (route and route.operation.accepts_arguments(event.arguments)):
             call = f"{event.operation}({', '.join(event.arguments)})"
             raise Refused(f"the function inside the VPC does not know {call}", "run etcd-resize deploy first")
         if event.access:

@@ -6,11 +6,11 @@ request and response must therefore never change. CONTRIBUTING.md explains how t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform, get_args
 
-from etcd_resize.model.serialization import from_json_value, to_arguments, to_dict
+from etcd_resize.model.serialization import from_json_value, map_fields_to_json_keys, to_arguments, to_dict
 
 ResponseT = TypeVar("ResponseT")
 _ContextT = TypeVar("_ContextT")
@@ -31,6 +31,12 @@ class Operation(Generic[ResponseT]):
         dataclass(frozen=True, repr=False)(cls)  # The arguments can contain passwords.
         if wire_name is not None:
             cls.wire_name = wire_name
+
+    @classmethod
+    def accepts_arguments(cls, keys: Iterable[str]) -> bool:
+        """Return whether each of these JSON keys is an argument of the operation."""
+        record_type: Any = cls
+        return {*keys} <= {*map_fields_to_json_keys(record_type).values()}
 
     @classmethod
     def deserialize_response(cls, data: object) -> ResponseT:

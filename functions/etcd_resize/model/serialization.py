@@ -74,7 +74,8 @@ def to_arguments(record: Any) -> dict[str, Any]:
     An earlier release can then read the result, unless a field that it does not know is in use. The values are not
     converted.
     """
-    keys = map_fields_to_json_keys(type(record))
+    record_type: Any = type(record)
+    keys = map_fields_to_json_keys(record_type)
     return {
         keys[field.name]: value
         for field in fields(record)
