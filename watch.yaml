@@ -339,7 +339,7 @@ Resources:
               - Effect: Allow # Without this, S3 reports a missing object as forbidden.
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
-              - Effect: Allow # The lock that lets only one function at a time restart members.
+              - Effect: Allow # The lock that lets only one operation at a time pause, restart or remove members.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/restarts.json
               - Effect: Allow # To tell the health check that a member pauses on purpose.

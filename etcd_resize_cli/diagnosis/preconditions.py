@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from etcd_resize.planning.health.assessment import AssessedMember, Role, join_names
-from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
@@ -43,7 +42,9 @@ def _find_restart_obstacles(names: tuple[str, ...], situation: Situation) -> Ite
     existing = [instance.member for instance in situation.instances if not instance.is_terminated]
     if situation.is_changing and any(existing.count(name) > 1 for name in names):
         yield "the member is being replaced"
-    if isinstance(decision := plan_next_restart(situation.assessment, names), RestartRefusal):
+    if isinstance(
+        decision := plan_next_restart(situation.assessment, names, situation.status), RestartRefusal
+    ):
         yield decision.reason
 
 
@@ -119,10 +120,7 @@ def _find_defragmentation_obstacles(situation: Situation) -> Iterator[str]:
     for member in assessment.members:
         if member.role == Role.LEARNER or member in assessment.unhealthy_voters:
             yield f"{member.name} must be a healthy voter first"
-        elif (
-            member.reported.db_in_use > DRAIN_THRESHOLD_BYTES
-            and (verdict := judge_stop(assessment, [member])).is_unsafe
-        ):
+        elif (verdict := judge_stop(assessment, [member])).is_unsafe:
             yield str(verdict)
 
 

@@ -15,11 +15,12 @@ from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.maintenance_operations import CheckHealth, DefragmentAll
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
+from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
-from etcd_resize.planning.safety import Verdict, choose_successor, judge_removal
+from etcd_resize.planning.safety import choose_successor
 from etcd_resize_cli.cloud import denials, image_parameter, instance_power, monitoring
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
@@ -35,6 +36,7 @@ from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair import fencing, member_stacks
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.restart.gate import open_gate
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 TERMINATION_TIMEOUT_SECONDS = 600.0
@@ -61,7 +63,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
     if (successor := situation.slowness.successor) and (leader := situation.assessment.leader):
         yield Repair(
             f"move the leadership away from {leader.name}, which is too slow",
-            partial(_move_leadership_away, account, stack, leader.id, successor.id),
+            partial(_move_leadership_away, account, stack, situation.assessment, successor.id),
         )
     if orphaned := find_orphaned_instances(situation):
         names = ", ".join(instance.label for instance in orphaned)
@@ -89,11 +91,11 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
     )
     for member_id, reason in removal_reasons.items():
-        if _judge_removal_by_id(situation.assessment, member_id).is_unsafe:
+        if _describe_removal(situation.assessment, member_id).judge().is_unsafe:
             continue
         yield Repair(
             f"remove the member {member_id}, because {reason}",
-            partial(_remove_member_and_disarm_corrupt_alarm, account, stack, member_id),
+            partial(_remove_member_and_disarm_corrupt_alarm, account, stack, situation.assessment, member_id),
         )
     if any(REPAIR in finding.actions and not finding.obstacle for finding in check_database_space(situation)):
         yield Repair(
@@ -195,40 +197,53 @@ def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, 
             ec2.delete_network_interface(NetworkInterfaceId=interface["NetworkInterfaceId"])
 
 
-def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str, successor_id: str) -> None:
-    """Transfer the leadership from a slow leader, preferably to the planned successor.
+def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, successor_id: str) -> None:
+    """Transfer the leadership from the slow leader of the assessment ``planned``, preferably to this successor.
 
     The cluster is assessed again, because it may have changed while the user was asked for confirmation.
     """
-    assessment = assess_cluster(fetch_health_report(account, stack))
-    if assessment.leader and assessment.leader.id != slow_leader_id:
-        return
-    planned = [voter for voter in assessment.voters if voter.id == successor_id]
-    if not (
-        successor := choose_successor(assessment, planned) or choose_successor(assessment, assessment.voters)
-    ):
-        raise CommandError("no other voter can take over the leadership: run etcd-resize status")
-    gateway = ClusterConnection(account, stack).connect_to_cluster()
-    voters = {format_hex_id(member.id): member for member in gateway.view().voters}
-    if {slow_leader_id, successor.id} <= voters.keys():
-        gateway.move_leader(voters[slow_leader_id], voters[successor.id])
-        poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
+    slow_leader_id = planned.leader.id if planned.leader else ""
+    preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)
+    # Without a quorum, a recovery may have to follow, which no lock may block.
+    with open_gate(account, stack, "repair", print, may_overtake=not planned.report.has_quorum) as gate:
+        gate.reserve(Disruption(Effect.LEAD, preferred, planned))
+        assessment = assess_cluster(fetch_health_report(account, stack))
+        if assessment.leader and assessment.leader.id != slow_leader_id:
+            return
+        candidates = [voter for voter in assessment.voters if voter.id == successor_id]
+        if not (
+            successor := choose_successor(assessment, candidates)
+            or choose_successor(assessment, assessment.voters)
+        ):
+            raise CommandError("no other voter can take over the leadership: run etcd-resize status")
+        gateway = ClusterConnection(account, stack).connect_to_cluster()
+        voters = {format_hex_id(member.id): member for member in gateway.view().voters}
+        if {slow_leader_id, successor.id} <= voters.keys():
+            gate.admit(Disruption(Effect.LEAD, (successor,), assessment))
+            gateway.move_leader(voters[slow_leader_id], voters[successor.id])
+            poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
 
 
-def _judge_removal_by_id(assessment: Assessment, member_id: str) -> Verdict:
-    return judge_removal(assessment, [member for member in assessment.members if member.id == member_id])
+def _describe_removal(assessment: Assessment, member_id: str) -> Disruption:
+    members = tuple(member for member in assessment.members if member.id == member_id)
+    return Disruption(Effect.REMOVE, members, assessment)
 
 
-def _remove_member_and_disarm_corrupt_alarm(account: Account, stack: Stack, member_id: str) -> None:
-    """Remove a member, and disarm the CORRUPT alarm if it is raised.
+def _remove_member_and_disarm_corrupt_alarm(
+    account: Account, stack: Stack, planned: Assessment, member_id: str
+) -> None:
+    """Remove a member of the assessment ``planned``, and disarm the CORRUPT alarm if it is raised.
 
-    The proxy function refuses the removal if the remaining members would have no quorum.
+    The cluster is assessed again, because it may have changed while the user was asked for confirmation.
     """
     gateway = ClusterConnection(account, stack).connect_to_cluster()
-    view = gateway.view()
-    for member in view.members:
-        if format_hex_id(member.id) == member_id:
-            gateway.remove(member)
+    with open_gate(account, stack, "repair", print) as gate:
+        gate.reserve(_describe_removal(planned, member_id))
+        assessment, view = assess_cluster(fetch_health_report(account, stack)), gateway.view()
+        for member in view.members:
+            if format_hex_id(member.id) == member_id:
+                gate.admit(_describe_removal(assessment, member_id))
+                gateway.remove(member)
 
     def try_disarm_corrupt_alarm() -> bool:
         # If the leader was removed, the others must elect a new one first.

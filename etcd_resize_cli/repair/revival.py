@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from etcd_resize.gate import Gate
 from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
+    Assessment,
     Quorum,
     assess_cluster,
 )
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
 from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.restart.gate import open_gate
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
@@ -36,27 +40,12 @@ def try_regain_quorum(operations: StackOperations) -> bool:
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
     disturb a working cluster.
     """
-    unusable, restarted, is_confirmed = list_abandoned_addresses(operations), set[str](), False
-    assessment = operations.assess_cluster()
-    while (is_confirmed or assessment.quorum != Quorum.PRESENT) and (
-        batch := plan_revival(assessment, unusable | restarted)
-    ):
-        if batch.warning and not is_confirmed:
-            operations.print_and_confirm([batch.warning])
-            # The user may have taken a long time, for example to open a firewall.
-            assessment, is_confirmed = operations.assess_cluster(), True
-            continue
-        members = batch.members[:1] if is_confirmed else batch.members
-        instances = [member.instance for member in members if member.instance]
-        unusable |= {instance.address for instance in _restart_instances(operations, instances)}
-        booted = [instance for instance in instances if instance.address not in unusable]
-        restarted |= {instance.address for instance in booted}
-        # A member that was down during a revocation accepts the revoked client until it has the list.
-        if assessment.report.select_problems("revocation"):
-            operations.resend_revocation_list()
-        if booted and plan_revival(assessment, unusable | restarted):
-            _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS)
-        assessment = operations.assess_cluster()
+    unusable = list_abandoned_addresses(operations)
+    # This is the first stage of a recovery, which no lock may block.
+    with open_gate(
+        operations.account, operations.stack, "repair", operations.console.print, may_overtake=True
+    ) as gate:
+        assessment, restarted = _restart_silent_members(operations, gate, unusable)
     if assessment.quorum == Quorum.PRESENT:
         operations.wait_until(
             lambda: all(
@@ -76,6 +65,41 @@ def try_regain_quorum(operations: StackOperations) -> bool:
     quorum_size = compute_quorum_size(assessment.min_voter_count)
     timeout = QUORUM_TIMEOUT_SECONDS if restarted else ELECTION_TIMEOUT_SECONDS
     return len(voters) >= quorum_size and _wait_for_quorum(operations, voters, quorum_size, timeout)
+
+
+def _restart_silent_members(
+    operations: StackOperations, gate: Gate, unusable: set[str]
+) -> tuple[Assessment, set[str]]:
+    """Restart silent members, and return the last assessment and the addresses of the restarted instances.
+
+    The instances at the addresses in ``unusable`` are left alone. Those that EC2 cannot restart are added to it.
+    """
+    assessment, restarted, is_confirmed = operations.assess_cluster(), set[str](), False
+    while (is_confirmed or assessment.quorum != Quorum.PRESENT) and (
+        batch := plan_revival(assessment, unusable | restarted)
+    ):
+        if batch.warning and not is_confirmed:
+            operations.print_and_confirm([batch.warning])
+            # The user may have taken a long time, for example to open a firewall.
+            assessment, is_confirmed = operations.assess_cluster(), True
+            continue
+        members = batch.members[:1] if is_confirmed else batch.members
+        disruption = Disruption(Effect.STOP, tuple(members), assessment)
+        if gate.reserve(disruption):
+            assessment = operations.assess_cluster()
+            continue
+        gate.admit(disruption, is_confirmed=is_confirmed)
+        instances = [member.instance for member in members if member.instance]
+        unusable |= {instance.address for instance in _restart_instances(operations, instances)}
+        booted = [instance for instance in instances if instance.address not in unusable]
+        restarted |= {instance.address for instance in booted}
+        # A member that was down during a revocation accepts the revoked client until it has the list.
+        if assessment.report.select_problems("revocation"):
+            operations.resend_revocation_list()
+        if booted and plan_revival(assessment, unusable | restarted):
+            _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS)
+        assessment = operations.assess_cluster()
+    return assessment, restarted
 
 
 def _wait_for_quorum(

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.gate import Gate
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
+    Assessment,
     Quorum,
     assess_cluster,
     join_names,
@@ -20,10 +24,11 @@ from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_nex
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, send_request
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, send_request
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
 
 HEALTH_TIMEOUT_SECONDS = 300.0
@@ -40,9 +45,28 @@ def restart_members(
     ``user_data`` replaces the UserData of the instances. Raise CommandError if a restart is refused, if a member
     does not become healthy, or if revoked certificates still work afterwards.
     """
+    with open_gate(account, stack, "restart", console.print) as gate:
+        report = _restart_batches(account, stack, gate, names, user_data, console)
+    if report.select_problems("revocation"):
+        _check_revocation_list_delivered(fetch_health_report(account, stack), console)
+
+
+def _restart_batches(
+    account: Account,
+    stack: Stack,
+    gate: Gate,
+    names: Sequence[str],
+    user_data: bytes | None,
+    console: Console,
+) -> HealthReport:
+    """Restart the members batch by batch, and return the health report from before the last batch."""
     pending, has_restarted, awaited = [*dict.fromkeys(names)], False, list[AssessedMember]()
     while pending:
-        batch, report = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
+        batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
+        report, disruption = assessment.report, Disruption(Effect.STOP, tuple(batch.members), assessment)
+        if gate.reserve(disruption):
+            continue
+        gate.admit(disruption)
         awaited += batch.members
         pending = [name for name in pending if all(member.name != name for member in batch.members)]
         console.print(
@@ -66,14 +90,15 @@ def restart_members(
         else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
         has_restarted = True
-    if report.select_problems("revocation"):
-        _check_revocation_list_delivered(fetch_health_report(account, stack), console)
+        if pending:  # An update may have begun meanwhile.
+            stack = replace(stack, status=get_stack(account, stack.id).status)
+    return report
 
 
 def _wait_for_next_batch(
     account: Account, stack: Stack, names: Sequence[str], *, has_restarted: bool
-) -> tuple[RestartBatch, HealthReport]:
-    """Return the members that restart next, and the health report on which that decision is based.
+) -> tuple[RestartBatch, Assessment]:
+    """Return the members that restart next, and the assessment on which that decision is based.
 
     Raise CommandError if the restart is refused. A refusal that may be transient is retried after a restart, and
     while the quorum is unknown, because followers still name a dead leader until their election timeout.
@@ -91,15 +116,15 @@ def _wait_for_next_batch(
                 raise CommandError(f"{name} has no instance: run etcd-resize status")
             if count > 1 and stack.is_changing:
                 raise CommandError(f"{name} is being replaced now: wait until that has finished")
-        decision = plan_next_restart(assessment, names)
+        decision = plan_next_restart(assessment, names, stack.status)
         may_change = has_restarted or assessment.quorum == Quorum.UNKNOWN
         return isinstance(decision, RestartBatch) or not (decision.may_be_transient and may_change)
 
     poll_until(is_decision_final, RECONNECT_TIMEOUT_SECONDS)
-    decision = plan_next_restart(assessment, names)
+    decision = plan_next_restart(assessment, names, stack.status)
     if isinstance(decision, RestartRefusal):
         raise CommandError(decision.reason)
-    return decision, assessment.report
+    return decision, assessment
 
 
 def _announce_restarts(

@@ -11,10 +11,8 @@ import socket
 import ssl
 import urllib.request
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
-from types import SimpleNamespace
-from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,14 +21,15 @@ from etcd_resize.aws.ec2 import Instances
 from etcd_resize.aws.multipart import PART_BYTES
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.vpc import S3Endpoints
-from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Overtaken, Refused, Retryable
+from etcd_resize.gate import LEASE_SECONDS, Gate, LockHeld, LockStore
 from etcd_resize.handlers.network import reconcile_s3_endpoints
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
+from etcd_resize_cli.restart.gate import BucketLockStore
 from playground.client.local import Playground
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.clock import FakeClock
@@ -115,35 +114,40 @@ def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Bucket |
     assert bucket.replace_pki_object_if_unchanged("etcd", "pki/revoked", b"4")
 
 
-def test_restart_lock_expiry_round_trips(bucket: Bucket | FakeBucket) -> None:
-    assert bucket.read_restart_lock_expiry(PREFIX) == 0
-    for until in (1.5, 0.0):
-        assert bucket.write_restart_lock_expiry(PREFIX, until)
-        assert bucket.read_restart_lock_expiry(PREFIX) == until
+def test_restart_lock_round_trips(bucket: Bucket | FakeBucket) -> None:
+    assert bucket.read_restart_lock(PREFIX) == RestartLock()
+    for lock in (RestartLock(1.5, "token", "a test", members=("a1",)), RestartLock()):
+        assert bucket.write_restart_lock(PREFIX, lock)
+        assert bucket.read_restart_lock(PREFIX) == lock
 
 
-def test_restart_lock_stays_exclusive_after_a_holder_times_out(aws: Playground) -> None:
-    name, clock = f"restarts-{os.getpid()}", FakeClock()
+@pytest.mark.parametrize("is_command_first", [True, False])
+def test_function_and_command_exclude_each_other_even_after_a_holder_times_out(
+    aws: Playground, *, is_command_first: bool
+) -> None:
+    name, clock, step = f"restarts-{os.getpid()}-{is_command_first:d}", FakeClock(), Mock(needs_lock=True)
     aws.client("s3").create_bucket(Bucket=name)
-    first, second = Bucket(name), Bucket(name)
-
-    def acquire_restart_lock(bucket: Bucket) -> AbstractContextManager[None]:
-        services = cast("Services", SimpleNamespace(state_store=bucket, clock=clock))
-        return Stack(services, PREFIX).hold_restart_lock(60)
-
-    with ExitStack() as later:
-        with acquire_restart_lock(first):
-            with pytest.raises(Refused, match="another command"), acquire_restart_lock(second):
-                pass
-            clock.sleep(61)
-            later.enter_context(acquire_restart_lock(second))
-        with pytest.raises(Refused, match="another command"), acquire_restart_lock(first):
-            pass
-    assert first.read_restart_lock_expiry(PREFIX) == second.read_restart_lock_expiry(PREFIX) == 0
-    assert (first.write_restart_lock_expiry(PREFIX, 1.0), second.write_restart_lock_expiry(PREFIX, 2.0)) == (
-        True,
-        False,
-    )
+    stores: list[LockStore] = [
+        Bucket(name),
+        BucketLockStore(Mock(client=aws.client), Mock(get_output=lambda _: name)),
+    ]
+    first, second = reversed(stores) if is_command_first else stores
+    assert first.read_restart_lock(PREFIX) == second.read_restart_lock(PREFIX) == RestartLock()
+    assert first.write_restart_lock(PREFIX, RestartLock(1.0))
+    assert not second.write_restart_lock(PREFIX, RestartLock(2.0))
+    aws.client("s3").put_object(Bucket=name, Key=f"{PREFIX}/restarts.json", Body=b"damaged")
+    with Gate(second, PREFIX, clock, "the second") as later:
+        with Gate(first, PREFIX, clock, "the first") as earlier:
+            assert earlier.reserve(step)
+            with pytest.raises(LockHeld, match="the first"):
+                later.reserve(step)
+            clock.sleep(LEASE_SECONDS + 1)
+            assert later.reserve(step)
+        with pytest.raises(LockHeld, match="the second"):
+            earlier.reserve(step)
+    assert first.read_restart_lock(PREFIX) == second.read_restart_lock(PREFIX) == RestartLock()
+    assert first.write_restart_lock(PREFIX, RestartLock(1.0))
+    assert not second.write_restart_lock(PREFIX, RestartLock(2.0))
 
 
 def test_snapshot_is_stored_unchanged(aws: Playground) -> None:

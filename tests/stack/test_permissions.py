@@ -28,7 +28,6 @@ UNUSED_PERMISSIONS = {
     ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
-    ("s3:PutObject", "/may/stacks/may/restarts.json"): "only for a large database, as in test_kubernetes.py",
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
     ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",

@@ -38,6 +38,7 @@ from etcd_resize.model.records import (
     StoredSnapshot,
     get_member_record_key,
 )
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 
 _REGIONAL_ENDPOINT_CONFIG = Config(
@@ -302,16 +303,16 @@ class StateStore(ObjectStore):
         """
         return self._replace_if_unchanged(f"{prefix}/clients.json", _dump_json(to_dict(clients)))
 
-    def read_restart_lock_expiry(self, prefix: str) -> float:
-        """Return when the lock for restarting members expires, in seconds since the epoch."""
-        return float((self._read_json(f"{prefix}/restarts.json") or {}).get("until", 0.0))
+    def read_restart_lock(self, prefix: str) -> RestartLock:
+        """Return the lock for disruptive steps. It is free if the object does not exist."""
+        return self._read_record(RestartLock, f"{prefix}/{RESTART_LOCK_OBJECT_NAME}") or RestartLock()
 
-    def write_restart_lock_expiry(self, prefix: str, until: float) -> bool:
-        """Store when the lock for restarting members expires, in seconds since the epoch.
+    def write_restart_lock(self, prefix: str, lock: RestartLock) -> bool:
+        """Store the lock for disruptive steps.
 
         Returns False, and writes nothing, if another writer has changed the lock since it was read.
         """
-        return self._replace_if_unchanged(f"{prefix}/restarts.json", _dump_json({"until": until}))
+        return self._replace_if_unchanged(f"{prefix}/{RESTART_LOCK_OBJECT_NAME}", _dump_json(to_dict(lock)))
 
     def read_member_record(self, identity: Identity) -> MemberRecord | None:
         """Return the stored UserData and launch settings of a member, or None if the member has no record."""

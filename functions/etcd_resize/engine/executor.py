@@ -8,11 +8,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
+from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import Stack, is_rollback_request
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import (
@@ -89,14 +91,38 @@ class StepExecutor:
     _drained_member_ids: set[int] = field(default_factory=set)
     """The IDs of the members for which a drain was already attempted."""
 
+    def open_gate(self, gateway: Gateway, *, is_rollback: bool = False) -> PlanGate:
+        """Return the gate for this event's disruptive steps.
+
+        An update waits for the lock as long as it has time. A rollback or a recovery overtakes the holder.
+        ``is_rollback`` can be false in the rollback of a growth, which looks like a shrink, so CloudFormation is
+        asked, too.
+        """
+
+        @cache
+        def may_overtake() -> bool:
+            return (
+                is_rollback
+                or self.stack.state.recovery.unfinished
+                or is_rollback_request(self.stack.services, self.request, None)
+            )
+
+        return PlanGate(
+            self.stack, gateway, "a change of the stack", lock_timeout=float("inf"), may_overtake=may_overtake
+        )
+
     def create_loop(
-        self, gateway: Gateway | None, extra_handlers: Mapping[type, StepHandler] | None = None
+        self,
+        gateway: Gateway | None,
+        extra_handlers: Mapping[type, StepHandler] | None = None,
+        gate: PlanGate | None = None,
     ) -> ControlLoop:
         """Create a control loop with the handlers for all resize steps, and with ``extra_handlers``.
 
         Each handler first verifies that this event still holds the cluster's lock.
 
-        Without a gateway, the loop can only protect and unprotect instances, and apply ``extra_handlers``.
+        Without a gateway, the loop can only protect and unprotect instances, and apply ``extra_handlers``. Without
+        a gate, it can neither remove a member nor move the leadership.
         """
         handlers: dict[type, StepHandler] = {
             ProtectInstance: lambda step: self._set_and_record_termination_protection(
@@ -113,12 +139,15 @@ class StepExecutor:
                 AddLearner: lambda step: self._add_learner(gateway, step),
                 StartEtcd: self._start_etcd,
                 Promote: lambda step: gateway.promote(step.member),
-                MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
-                RemoveMember: lambda step: gateway.remove(
-                    step.member, self._choose_instance_to_drain(step.member)
-                ),
                 TakeSnapshot: lambda step: self._apply_snapshot_step(gateway, step),
                 DisarmAlarm: lambda _: gateway.disarm(),
+            }
+        if gate:
+            handlers |= {
+                MoveLeader: gate.move_leader,
+                RemoveMember: lambda step: gate.remove_member(
+                    step, self._choose_instance_to_drain(step.member)
+                ),
             }
         locked_handlers = {
             step_type: self._guard_with_lock_and_record_change(handler)
@@ -280,7 +309,8 @@ class StepExecutor:
         try:
             self.stack.lock.check_held()
         except Overtaken:  # The later event may have observed the cluster before the learner was added.
-            if added := gateway.view().find_member_by_url(step.identity.peer_url):
+            added = gateway.view().find_member_by_url(step.identity.peer_url)
+            if added and added.is_learner:
                 gateway.remove(added)
             raise
 
@@ -294,9 +324,7 @@ class StepExecutor:
         if member.is_learner or not member.health.serving or member.id in self._drained_member_ids:
             return None
         self._drained_member_ids.add(member.id)
-        identity = find_drainable_instances(self.stack, [member]).get(member.id)
-        self.stack.lock.check_held()  # The instance can take seconds to respond.
-        return identity
+        return find_drainable_instances(self.stack, [member]).get(member.id)
 
     def _start_etcd(self, step: StartEtcd) -> None:
         """Tell an instance to start its etcd now.

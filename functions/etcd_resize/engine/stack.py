@@ -12,9 +12,8 @@ older event stops before its next step.
 from __future__ import annotations
 
 import logging
-import math
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
@@ -120,27 +119,6 @@ class Stack:
         """
         self.lock = Lock(self.services.state_store, request, self.services.clock.time())
         return self.lock
-
-    @contextmanager
-    def hold_restart_lock(self, seconds: float) -> Iterator[None]:
-        """Hold a lock in S3 that keeps other commands from restarting members, until the block ends.
-
-        The lock expires after ``seconds``.
-
-        Two concurrent restarts could cost the quorum. Raises Refused if another command holds this lock.
-        """
-        store, now = self.services.state_store, self.services.clock.time()
-        locked_until = store.read_restart_lock_expiry(self.prefix)
-        if locked_until > now or not store.write_restart_lock_expiry(self.prefix, now + seconds):
-            minutes = math.ceil((locked_until - now if locked_until > now else seconds) / 60)
-            raise Refused(
-                "another command is restarting the members",
-                f"run this again when it has finished, in at most {minutes} minutes",
-            )
-        try:
-            yield
-        finally:
-            store.write_restart_lock_expiry(self.prefix, 0.0)
 
     def record_planned_restart(self, member: Member) -> None:
         """Tell the health check that a member is about to drop out on purpose, so that it raises no alarm.

@@ -7,11 +7,9 @@ because etcd's member list shows what is left to do.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack
 
-from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
-from etcd_resize.engine.link_check import plan_with_links
+from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import Gateway
@@ -31,7 +29,8 @@ HEALTH_CHECK_SECONDS = 2.0
 """How long a health check usually takes at most from its first request to a member to its last one."""
 REMOVAL_TIMEOUT_SECONDS = 90.0
 """How long one removal may take in addition to ``StabilizationSeconds``."""
-LOCK_RETRY_INTERVAL_SECONDS = 2.0
+LOCK_TIMEOUT_SECONDS = 90.0
+"""How long a removal waits for the lock, which the invocation of an interrupted command may still hold."""
 
 
 def _connect_to_own_members(stack: Stack) -> Gateway:
@@ -93,20 +92,19 @@ def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[
     """Remove one of the old members that have these IDs, and return the steps that were taken."""
     stack, gateway = context.stack, _connect_to_own_members(context.stack)
     clock, stabilization = stack.services.clock, stack.settings.stabilization_seconds
-    timeout, applied_steps = stabilization + REMOVAL_TIMEOUT_SECONDS, list[str]()
+    gate = PlanGate(stack, gateway, "etcd-resize adopt", lock_timeout=LOCK_TIMEOUT_SECONDS)
+    applied_steps: list[str] = []
 
     def apply_step(step: MoveLeader | RemoveMember) -> None:
         if isinstance(step, MoveLeader):
-            gateway.move_leader(step.leader, step.target)
+            gate.move_leader(step)
         else:
-            gateway.remove(step.member)
+            gate.remove_member(step)
         applied_steps.append(str(step))
 
     def plan_next_steps(view: ClusterView, progress: Progress) -> Plan:
         # The state is read for each plan, because a stack update can begin at any time.
-        return plan_with_links(
-            stack,
-            gateway,
+        return gate.review(
             view,
             lambda current: adoption.plan_next_removal(
                 current, stack.state, confirmed_ids, stabilization, progress
@@ -114,15 +112,9 @@ def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[
         )
 
     handlers: dict[type, StepHandler] = {MoveLeader: apply_step, RemoveMember: apply_step}
-    with ExitStack() as lock:
-        # The invocation of an interrupted command may still hold the lock.
-        call_with_retries(
-            lambda: lock.enter_context(stack.hold_restart_lock(timeout)),
-            (Refused,),
-            REMOVAL_TIMEOUT_SECONDS,
-            LOCK_RETRY_INTERVAL_SECONDS,
-            clock,
+    timeout = LOCK_TIMEOUT_SECONDS + stabilization + REMOVAL_TIMEOUT_SECONDS
+    with gate:
+        ControlLoop(handlers, clock, min(context.deadline, clock.monotonic() + timeout)).run(
+            gateway.view, plan_next_steps
         )
-        deadline = min(context.deadline, clock.monotonic() + timeout)
-        ControlLoop(handlers, clock, deadline).run(gateway.view, plan_next_steps)
     return {"Steps": applied_steps}

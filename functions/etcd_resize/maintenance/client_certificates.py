@@ -15,6 +15,7 @@ from typing import Any
 
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
 from etcd_resize.engine.control_loop import ControlLoop
+from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
@@ -240,7 +241,8 @@ def _restart_members_to_disconnect_clients(
     services = stack.services
     state, version = services.state_store.read_state(stack.prefix)
     gateway = stack.connect(state)
-    rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway), dict[int, str]()
+    gate = PlanGate(stack, gateway, "the disconnection of revoked clients")
+    rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway, gate), dict[int, str]()
     attempts = Counter[int]()
     busy_error = Refused(
         "the members cannot restart while the stack is being updated or repaired",
@@ -277,10 +279,10 @@ def _restart_members_to_disconnect_clients(
     handlers: dict[type, Callable[[Any], None]] = {
         RenewCertificate: rotation.send_new_certificate,
         RestartMember: restart_member,
-        MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
+        MoveLeader: gate.move_leader,
     }
     clock = services.clock
-    with stack.hold_restart_lock(budget):
+    with gate:
         ControlLoop(handlers, clock, clock.monotonic() + budget).run(
             rotation.observe_cluster_and_member_trust, plan_restarts
         )

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from etcd_resize.engine import executor
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
-from etcd_resize.engine.link_check import plan_with_links
+from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanGate
 from etcd_resize.errors import GaveUp, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.model.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
-from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan
+from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.rules import Progress
 
@@ -57,21 +56,24 @@ class Defragmentation:
     _longest_seconds: float = 0.0
     """How long the slowest member has taken so far."""
     _drainable_instances: dict[int, Identity] | None = None
-    _lock: ExitStack = field(default_factory=ExitStack)
-    _has_lock: bool = False
-    """Whether the restart lock is held. It is acquired only before the first restart, so that a run without
-    restarts is never refused."""
+    _gate: PlanGate = field(init=False)
+
+    def __post_init__(self) -> None:
+        lock_timeout = float("inf") if self.automatic else 0.0
+        self._gate = PlanGate(
+            self.context.stack, self.context.gateway, "a defragmentation", lock_timeout=lock_timeout
+        )
 
     def run(self) -> UpkeepResponse:
         """Defragment the members, and return their database sizes before and after."""
         context = self.context
         handlers: dict[type, StepHandler] = {
-            MoveLeader: lambda step: context.gateway.move_leader(step.leader, step.target),
+            MoveLeader: self._gate.move_leader,
             Drain: self._limit_attempts(self._drain_member),
             Defragment: self._limit_attempts(self._defragment_member),
             DisarmAlarm: lambda _: context.gateway.disarm(),
         }
-        with self._lock:
+        with self._gate:
             view = ControlLoop(handlers, context.stack.services.clock, context.deadline).run(
                 context.read_view, self._plan_next_steps
             )
@@ -126,25 +128,22 @@ class Defragmentation:
                 )
             return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
 
-        return plan_with_links(self.context.stack, self.context.gateway, view, plan)
+        self._gate.gateway = self.context.gateway  # The context reconnects if all members were replaced.
+        reviewed = self._gate.review(view, plan)
+        if any(isinstance(step, Wait) and step.cause == LOCK_WAIT_CAUSE for step in reviewed.steps):
+            return Plan(
+                reviewed.goal
+            )  # The schedule gives way to other operations, and tries again in its next run.
+        return reviewed
 
     def _drain_member(self, step: Drain) -> None:
-        """Restart a member gracefully, so that its clients move to other members before it is defragmented.
-
-        The first call acquires the lock that prevents concurrent restarts.
-        """
-        seconds = self._require_time_to_defragment(step.member)
-        if not self._has_lock:
-            self._lock.enter_context(self.context.stack.hold_restart_lock(seconds))
-            self._has_lock = True
-        self.context.stack.record_planned_restart(step.member)
-        self.context.gateway.drain(step.member, (self._drainable_instances or {})[step.member.id])
+        """Restart a member gracefully, so that its clients move to other members before it is defragmented."""
+        self._require_time_to_defragment(step.member)
+        self._gate.drain_member(step, (self._drainable_instances or {})[step.member.id])
 
     def _defragment_member(self, step: Defragment) -> None:
         seconds = self._require_time_to_defragment(step.member)
-        # The member answers no health check during its defragmentation.
-        self.context.stack.record_planned_restart(step.member)
-        self.context.gateway.defragment(step.member)
+        self._gate.defragment_member(step)
         self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
         self._sizes_before[step.member.name] = step.member.health.db_size
 

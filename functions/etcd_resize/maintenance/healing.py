@@ -6,16 +6,18 @@ The health function calls this module every minute, and ``planning.replacement``
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused
+from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
+from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
+from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.replacement.healing import (
     FAILED_ZONE_CAUSE,
     HealingState,
@@ -92,7 +94,7 @@ def heal_dead_member(
             failed_zones=_try_list_failed_zones(stack) if current.members else frozenset(),
         )
         plan = plan_healing(healing, replace_after)
-        step = plan.steps[0] if plan.steps else None
+        step = _choose_admitted_step(stack, view, plan.steps)
         if isinstance(step, StartInstance | RebootInstance):
             revived = step.desired.instance
             members = tuple(
@@ -136,6 +138,28 @@ def heal_dead_member(
         return AutomationStatus(step, warnings, is_blocked)
 
     return _run_automatic_action_if_safe(report, plan_and_heal, alarm=True)
+
+
+def _choose_admitted_step(stack: Stack, view: ClusterView, steps: Sequence[Step]) -> Step | None:
+    """Return the first step that passes the gate, or a wait if none does.
+
+    The gate holds back the reboot of a member that another operation is pausing. No lock is needed, because the
+    healing acts only on members that the quorum provably does not need.
+    """
+    blocker = None
+    for step in steps:
+        try:
+            if disruption := find_disruption(step, view):
+                with Gate(
+                    stack.services.state_store, stack.prefix, stack.services.clock, "the healing"
+                ) as gate:
+                    gate.reserve(disruption)
+                    gate.admit(disruption)
+        except (LockHeld, Retryable) as error:
+            blocker = Wait("busy", error.problem.text)
+        else:
+            return step
+    return blocker
 
 
 def _try_list_failed_zones(stack: Stack) -> frozenset[str]:

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.link_check import plan_with_links
+from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack, is_rollback_request
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
@@ -298,20 +298,23 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
         return
     lock.write_state(replace(state, settled=False, ca_rotation_pending=True))
     gateway = stack.connect_to_endpoints(state.endpoints)
-    rotation = AuthorityRotation(stack, authority, gateway)
+    gate = executor.open_gate(gateway)
+    rotation = AuthorityRotation(stack, authority, gateway, gate)
     loop = executor.create_loop(
         gateway,
         {
             RenewCertificate: rotation.send_new_certificate,
             RestartMember: rotation.restart_with_new_authorities,
         },
+        gate,
     )
     try:
-        executor.run_loop_until_done_or_out_of_time(
-            loop,
-            rotation.observe_cluster_and_member_trust,
-            lambda trusts, progress: rotation.plan_next_steps(*trusts, progress),
-        )
+        with gate:
+            executor.run_loop_until_done_or_out_of_time(
+                loop,
+                rotation.observe_cluster_and_member_trust,
+                lambda trusts, progress: rotation.plan_next_steps(*trusts, progress),
+            )
     except OutOfTime:
         raise
     except Refused as reason:
@@ -331,9 +334,11 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
 class AuthorityRotation:
     """The observation and the steps for moving the members from one certificate authority to another."""
 
-    def __init__(self, stack: Stack, authority: CertificateAuthority, gateway: Gateway) -> None:
+    def __init__(
+        self, stack: Stack, authority: CertificateAuthority, gateway: Gateway, gate: PlanGate
+    ) -> None:
         self._stack, self._proxy, self._cluster = stack, stack.services.proxy, stack.cluster
-        self._authority, self._gateway = authority, gateway
+        self._authority, self._gateway, self._gate = authority, gateway, gate
 
     def observe_cluster_and_member_trust(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
         """Return the cluster's status, and whether each member has a current certificate and CA bundle.
@@ -358,12 +363,7 @@ class AuthorityRotation:
     ) -> Plan:
         """Plan the renewals and restarts that remain."""
         stabilization = self._stack.settings.stabilization_seconds
-        return plan_with_links(
-            self._stack,
-            self._gateway,
-            view,
-            lambda view: plan_ca_rotation(view, trusts, stabilization, progress),
-        )
+        return self._gate.review(view, lambda view: plan_ca_rotation(view, trusts, stabilization, progress))
 
     def send_new_certificate(self, step: RenewCertificate) -> None:
         """Send a member a new certificate, which etcd uses for all new connections."""
@@ -371,6 +371,7 @@ class AuthorityRotation:
 
     def restart_with_new_authorities(self, step: RestartMember) -> None:
         """Send the new CA bundle to a member's instance, and wait until the instance has restarted etcd."""
+        self._gate.admit(step)
         self._stack.record_planned_restart(step.member)
         self._send_certificate_crl_and_ca_bundle(step.member, self._authority.build_signed_ca_bundle())
 

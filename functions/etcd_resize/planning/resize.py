@@ -139,10 +139,23 @@ class ObservedState:
     """The status of each instance whose member has not joined, or is not healthy yet."""
     publication: Publication | None = None
     """The progress in DNS, or None if this event manages no DNS records."""
+    unhealthy_seconds: Mapping[int, float] = field(default_factory=dict)
+    """How long each unhealthy voter has been unhealthy, by member ID. Unlike the time of a wait, this does not start
+    again when the plan has to wait for something else in between."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
         return self.instances.get(desired.identity, InstanceStatus())
+
+
+def track_unhealthy_voters(since: Mapping[int, float], view: ClusterView, now: float) -> dict[int, float]:
+    """Return when each unhealthy voter became unhealthy, by member ID. ``since`` is the previous result.
+
+    No member serves without a quorum, so such a view neither starts nor ends the count for any member.
+    """
+    if not view.has_quorum:
+        return dict(since)
+    return {voter.id: since.get(voter.id, now) for voter in view.voters if not voter.health.serving}
 
 
 # --- Reconciliation ---
@@ -361,7 +374,7 @@ def _plan_join(
     if dead := [
         member for member in view.voters if _is_departing(target, member) and not member.health.serving
     ]:
-        return _plan_dead_member_removal(view, progress, dead[0])
+        return _plan_dead_member_removal(view, observed, progress, dead[0])
     return _plan_add_learner(target, view, observed, progress, new_members)
 
 
@@ -508,7 +521,9 @@ def _plan_learner_start(
     )
 
 
-def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Member) -> tuple[Step, ...]:
+def _plan_dead_member_removal(
+    view: ClusterView, observed: ObservedState, progress: Progress, dead: Member
+) -> tuple[Step, ...]:
     """Plan the removal of a dead departing member, which must happen before the new members join.
 
     etcd adds a member only if the connected voters would still be a quorum with one more voter. In a cluster of
@@ -516,7 +531,7 @@ def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Membe
     """
     if blocked := wait_if_removal_unsafe(view, dead):
         return (blocked,)
-    if progress.waited_for != "dead" or progress.waited < DEAD_MEMBER_SECONDS:
+    if observed.unhealthy_seconds.get(dead.id, 0.0) < DEAD_MEMBER_SECONDS:
         reason = f"{dead.label} is not healthy: if it stays so, it is removed before the others join"
         return (Wait("dead", reason),)
     snapshot = () if progress.snapshot_taken else (TakeSnapshot(choose_snapshot_source(view, avoid=[dead])),)

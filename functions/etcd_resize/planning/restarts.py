@@ -30,11 +30,15 @@ class RestartRefusal:
     """Whether the reason can disappear within seconds, as it does while a restarted member reconnects."""
 
 
-def plan_next_restart(assessment: Assessment, names: Sequence[str]) -> RestartBatch | RestartRefusal:
+def plan_next_restart(
+    assessment: Assessment, names: Sequence[str], stack_status: str = ""
+) -> RestartBatch | RestartRefusal:
     """Decide which of the named members restart next, or refuse the restart.
 
     Members that do not serve go first, and together if that is safe, because a quorum may need all of them. The others
     follow one at a time. The caller must assess the cluster again before it plans the next batch.
+
+    No member that serves restarts during an update, because the stacks of release 0.8 remove members without the lock.
     """
     if refusal := _refuse_if_not_restartable(assessment, names):
         return refusal
@@ -46,6 +50,11 @@ def plan_next_restart(assessment: Assessment, names: Sequence[str]) -> RestartBa
     member = min(unhealthy or members[:1], key=lambda member: judge_stop(assessment, [member]).risk)
     if (verdict := judge_stop(assessment, [member])).is_unsafe:
         return RestartRefusal(str(verdict), may_be_transient=True)
+    if member.is_serving and stack_status.endswith("_IN_PROGRESS") and "CLEANUP" not in stack_status:
+        return RestartRefusal(
+            f"the stack is being changed, which may rely on {member.name}: run this again when etcd-resize status"
+            " shows that the update has finished"
+        )
     return RestartBatch([member], verdict.reason)
 
 

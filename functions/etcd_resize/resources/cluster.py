@@ -19,7 +19,6 @@ from etcd_resize.engine.deletion import take_final_snapshot_and_unprotect_instan
 from etcd_resize.engine.departure import DepartedMemberAlarms, delete_stack_keys
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.link_check import plan_with_links
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, OutOfTime, Refused, Retryable, Unreached
@@ -87,6 +86,8 @@ class ClusterReconciler:
         self._statuses_polled_at = float("-inf")
         self._pending_members: list[Identity] = []
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
+        self._unhealthy_since: dict[int, float] = {}
+        """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
         self._is_rollback = False
         self._last_view: ClusterView | None = None
         self._publisher = DnsPublisher(self._stack, self._request)
@@ -232,13 +233,14 @@ class ClusterReconciler:
         # A new cluster has no other endpoint.
         bootstrap_endpoints = (desired.identity.client_url for desired in self._desired_members[:1])
         gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
-        publisher = self._publisher
+        publisher, gate = self._publisher, self.executor.open_gate(gateway, is_rollback=self._is_rollback)
         loop = self.executor.create_loop(
             gateway,
             {
                 PublishAddresses: lambda step: publisher.publish(step.addresses),
                 WithdrawAddresses: lambda step: publisher.withdraw(step, is_rollback=self._is_rollback),
             },
+            gate,
         )
         log_saver = LogSaver(self._stack, self._desired_members)
         alarms = DepartedMemberAlarms(gateway, self._services.clock)
@@ -259,12 +261,13 @@ class ClusterReconciler:
                     self._build_desired_state(timeout), replace(observed, view=view), progress
                 )
 
-            return plan_with_links(self._stack, gateway, observed.view, plan) if observed.view else plan(None)
+            return gate.review(observed.view, plan) if observed.view else plan(None)
 
         try:
-            observed = self.executor.run_loop_until_done_or_out_of_time(
-                loop, observe_and_save_logs, plan_next_steps
-            )
+            with gate:
+                observed = self.executor.run_loop_until_done_or_out_of_time(
+                    loop, observe_and_save_logs, plan_next_steps
+                )
         except OutOfTime:
             raise
         except GaveUp as reason:
@@ -345,7 +348,10 @@ class ClusterReconciler:
         self._pending_members = pending
         if is_poll_due:
             self._statuses_polled_at = now
-        return ObservedState(view, self.executor.statuses)
+        if view:
+            self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
+        unhealthy_seconds = {member_id: now - since for member_id, since in self._unhealthy_since.items()}
+        return ObservedState(view, self.executor.statuses, unhealthy_seconds=unhealthy_seconds)
 
     def _read_view_and_verify_cluster_id(
         self, gateway: Gateway, identities: Iterable[Identity]

@@ -15,6 +15,7 @@ from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.report import HealthReport, build_reported_member
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.adoption import procedure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -162,9 +163,16 @@ def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
     world.call_after_change(f"remove {name}", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
         world.adopt()
-    world.bucket.write_restart_lock_expiry(world.stack().prefix, world.clock.time() + 60)
+    world.bucket.write_restart_lock(world.stack().prefix, RestartLock(world.clock.time() + 60))
     world.adopt()
     assert (world.list_member_names(), world.stack().settings.endpoints) == (OWN_NAMES, ())
+
+
+def test_function_removes_no_member_from_another_cluster_at_the_same_addresses(world: JoinedStack) -> None:
+    world.etcd.cluster_id += 1
+    with pytest.raises(Refused, match="another cluster answers"):
+        world.invoke({"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]})
+    assert world.etcd.history == []
 
 
 def test_function_removes_only_one_confirmed_member_for_a_request(world: JoinedStack) -> None:

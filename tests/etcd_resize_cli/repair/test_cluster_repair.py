@@ -11,6 +11,7 @@ from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from tests.support.fakes.health_reports import SLOW_READ, build_report
+from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
 from tests.support.fakes.situations import parse_situation
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
@@ -25,7 +26,10 @@ def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[
     )
     gateway = Mock(view=lambda: ClusterView(1, members, has_quorum=True))
     report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
-    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), parse_situation(report))
+    operations = SimulatedOperations(SimulatedStack())
+    (repair,) = cluster_repair.plan_cluster_repairs(
+        operations.account, operations.stack, parse_situation(report)
+    )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             cluster_repair, "ClusterConnection", lambda *_: Mock(connect_to_cluster=lambda: gateway)

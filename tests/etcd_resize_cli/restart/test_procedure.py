@@ -23,6 +23,8 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
 
+LOCK_KEY = "etcd/stacks/etcd/restarts.json"
+
 
 @dataclass
 class FakeCluster:
@@ -33,6 +35,8 @@ class FakeCluster:
     down_state: str = "stopped"
     may_invoke_provider: bool = True
     may_write_bucket: bool = True
+    later_status: str = "UPDATE_COMPLETE"
+    """The status of the stack after the first restart."""
     calls: list[str] = field(default_factory=list)
     objects: dict[str, bytes] = field(default_factory=dict)
     announced_before_restart: list[list[str]] = field(default_factory=list)
@@ -40,7 +44,7 @@ class FakeCluster:
     def get_object(self, **request: str) -> dict[str, Any]:
         if request["Key"] not in self.objects:
             raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
-        return {"Body": io.BytesIO(self.objects[request["Key"]])}
+        return {"Body": io.BytesIO(self.objects[request["Key"]]), "ETag": "version"}
 
     def put_object(self, **request: Any) -> None:
         if not self.may_write_bucket:
@@ -84,9 +88,9 @@ class FakeCluster:
         self.lacking_list &= self.down
         return {}
 
-    def restart(self, *names: str, tls: str = "on") -> str:
+    def restart(self, *names: str, tls: str = "on", status: str = "UPDATE_COMPLETE") -> str:
         output, account = io.StringIO(), Mock(client=lambda _: self)
-        stack = Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": tls}, {"SnapshotsBucket": "bucket"})
+        stack = Stack("etcd", "arn", status, {"Tls": tls}, {"SnapshotsBucket": "bucket"})
         procedure.restart_members(account, stack, names, None, Console(file=output, soft_wrap=True))
         return output.getvalue()
 
@@ -96,6 +100,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
     monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", fake.send_list)
+    monkeypatch.setattr(procedure, "get_stack", lambda *_: Mock(status=fake.later_status))
     monkeypatch.setattr(procedure.members, "list_instances", fake.list_instances)
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)
     return fake
@@ -127,6 +132,59 @@ def test_missing_permission_is_only_printed_if_no_revocation_is_pending(cluster:
 def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(cluster: FakeCluster) -> None:
     cluster.down, cluster.lacking_list = {"etcd-2", "etcd-3"}, {"etcd-2", "etcd-3"}
     assert cluster.restart("etcd-3").endswith("etcd-3: healthy.\netcd-2 lacks the list\n")
+
+
+@pytest.mark.parametrize("may_write_bucket", [True, False])
+def test_held_lock_refuses_a_restart_but_not_the_start_of_a_dead_member(
+    cluster: FakeCluster, *, may_write_bucket: bool
+) -> None:
+    lock = cluster.objects[LOCK_KEY] = json.dumps({"until": time.time() + 100}).encode()
+    cluster.down, cluster.may_write_bucket = {"etcd-3"}, may_write_bucket
+    with pytest.raises(CommandError, match=r"another command is restarting .* 2 min"):
+        cluster.restart("etcd-1", "etcd-3", tls="off")
+    assert ([call for call in cluster.calls if "restart" in call], cluster.objects[LOCK_KEY]) == (
+        ["restart etcd-3"],
+        lock,
+    )
+
+
+def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: FakeCluster) -> None:
+    cluster.may_write_bucket = False
+    assert cluster.restart("etcd-1", "etcd-2").count("Warning: the lock for restarts is not available") == 1
+    assert cluster.calls == ["restart etcd-1", "restart etcd-2"]
+
+
+def test_lock_is_released_after_an_interruption(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(procedure, "_restart_instances", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        cluster.restart("etcd-1")
+    assert json.loads(cluster.objects[LOCK_KEY])["until"] == 0
+
+
+def test_no_member_restarts_without_a_health_report(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(procedure, "fetch_health_report", Mock(side_effect=CommandError("no report")))
+    with pytest.raises(CommandError, match="no report"):
+        cluster.restart("etcd-1")
+    assert (cluster.calls, cluster.objects) == ([], {})
+
+
+def test_only_dead_members_restart_during_an_update(cluster: FakeCluster) -> None:
+    with pytest.raises(CommandError, match="the stack is being changed"):
+        cluster.restart("etcd-1", status="UPDATE_IN_PROGRESS")
+    cluster.down = {"etcd-3"}
+    cluster.restart("etcd-3", tls="off", status="UPDATE_IN_PROGRESS")
+    assert cluster.calls == ["restart etcd-3"]
+
+
+def test_restarts_stop_when_an_update_begins(cluster: FakeCluster) -> None:
+    cluster.later_status = "UPDATE_IN_PROGRESS"
+    with pytest.raises(CommandError, match="the stack is being changed"):
+        cluster.restart("etcd-1", "etcd-2")
+    assert cluster.calls == ["restart etcd-1"]
 
 
 def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:

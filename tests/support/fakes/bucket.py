@@ -24,6 +24,7 @@ from etcd_resize.model.records import (
     StoredSnapshot,
 )
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 
@@ -55,7 +56,7 @@ class FakeBucket:
     refreshes: dict[str, RefreshRecord] = field(default_factory=dict)
     issued: dict[str, ClientRegistry] = field(default_factory=dict)
     planned_restarts: dict[str, PlannedRestarts] = field(default_factory=dict)
-    restart_locks: dict[str, float] = field(default_factory=dict)
+    restart_locks: dict[str, RestartLock] = field(default_factory=dict)
     issued_read: dict[str, ClientRegistry | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
     refreshes_read: dict[str, RefreshRecord] = field(default_factory=dict)
@@ -124,13 +125,13 @@ class FakeBucket:
         self._raise_if_broken()
         self.planned_restarts[prefix] = restarts
 
-    def read_restart_lock_expiry(self, prefix: str) -> float:
+    def read_restart_lock(self, prefix: str) -> RestartLock:
         self._raise_if_broken()
-        return self.restart_locks.get(prefix, 0.0)
+        return self.restart_locks.get(prefix, RestartLock())
 
-    def write_restart_lock_expiry(self, prefix: str, until: float) -> bool:
+    def write_restart_lock(self, prefix: str, lock: RestartLock) -> bool:
         self._raise_if_broken()
-        self.restart_locks[prefix] = until
+        self.restart_locks[prefix] = lock
         return True
 
     def read_snapshot_check_result(self, prefix: str) -> SnapshotCheckResult | None:

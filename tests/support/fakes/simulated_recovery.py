@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any, cast
 
+from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.errors import EtcdResizeError, Retryable
@@ -28,7 +29,8 @@ from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import StoredMember
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
+from etcd_resize.model.serialization import from_dict, to_dict, to_json
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
@@ -322,6 +324,25 @@ class SimulatedStack(FakeStack):
         return handle_recovery_request(self.create_services(), event["recover"], self.budget)
 
 
+@dataclass
+class SimulatedS3:
+    """The command's client of S3. It shares the lock for restarts with the functions, and stores nothing else."""
+
+    world: SimulatedStack
+
+    def get_object(self, **request: str) -> dict[str, Any]:
+        prefix, _, name = request["Key"].rpartition("/")
+        if name != RESTART_LOCK_OBJECT_NAME:
+            raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
+        body = to_json(self.world.bucket.read_restart_lock(prefix))
+        return {"Body": io.BytesIO(body.encode()), "ETag": body}
+
+    def put_object(self, **request: Any) -> None:
+        prefix, _, name = request["Key"].rpartition("/")
+        if name == RESTART_LOCK_OBJECT_NAME:
+            self.world.bucket.write_restart_lock(prefix, from_dict(RestartLock, json.loads(request["Body"])))
+
+
 class SimulatedInstanceControl(InstanceControl):
     """EC2 and the agents of a simulated stack."""
 
@@ -389,8 +410,11 @@ class SimulatedOperations(StackOperations):
             invoke=world.invoke, exceptions=SimpleNamespace(ResourceNotFoundException=FileNotFoundError)
         )
         super().__init__(
-            cast("Account", SimpleNamespace(client=lambda _: lambda_client)),
-            Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {}),
+            cast(
+                "Account",
+                SimpleNamespace(client=lambda name: SimulatedS3(world) if name == "s3" else lambda_client),
+            ),
+            Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {"SnapshotsBucket": "bucket"}),
             Console(file=self.output, soft_wrap=True, markup=False, highlight=False),
             needs_confirmation=False,
         )

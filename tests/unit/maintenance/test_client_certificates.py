@@ -316,7 +316,9 @@ def test_a_second_disconnect_is_refused_while_the_first_one_runs() -> None:
     world, answers = TlsCluster(), []
     world.call_after_change("restart etcd-2", lambda: answers.append(invoke_action(world, "disconnect")))
     assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
-    assert ["another command is restarting the members" in answer["Refused"] for answer in answers] == [True]
+    assert [
+        "the disconnection of revoked clients is restarting" in answer["Refused"] for answer in answers
+    ] == [True]
     world.etcd.history = []
     assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
 

@@ -82,9 +82,11 @@ def plan_steps(
     view: ClusterView | None,
     progress: Progress = NO_PROGRESS,
     status: InstanceStatus = READY_STATUS,
+    dead_for: float = 0.0,
 ) -> list[str]:
-    """Return the planned steps as text. All new instances report ``status``."""
-    observed = ObservedState(view, dict.fromkeys((entry.identity for entry in goal.members), status))
+    """Return the planned steps as text. All new instances report ``status``, and m2 was unhealthy for ``dead_for``."""
+    statuses = dict.fromkeys((entry.identity for entry in goal.members), status)
+    observed = ObservedState(view, statuses, unhealthy_seconds={2: dead_for})
     return [str(step) for step in plan_reconciliation(goal, observed, progress).steps]
 
 
@@ -458,10 +460,9 @@ def test_dead_member_is_removed_after_grace_period_and_snapshot_before_replaceme
     assert plan_steps(goal, view) == [
         "wait: m2 (2) is not healthy: if it stays so, it is removed before the others join"
     ]
-    waited = Progress(waited_for="dead", waited=DEAD_MEMBER_SECONDS)
-    assert plan_steps(goal, view, waited) == ["snapshot from m3 (3)", "remove m2 (2)"]
-    assert plan_steps(goal, view, replace(waited, snapshot_taken=True)) == ["remove m2 (2)"]
-    assert plan_steps(goal, view, replace(waited, waited_for="unhealthy"))[0].startswith("wait: ")
+    assert plan_steps(goal, view, dead_for=DEAD_MEMBER_SECONDS) == ["snapshot from m3 (3)", "remove m2 (2)"]
+    progress = Progress(snapshot_taken=True, waited_for="unhealthy")
+    assert plan_steps(goal, view, progress, dead_for=DEAD_MEMBER_SECONDS) == ["remove m2 (2)"]
 
 
 @pytest.mark.parametrize(
@@ -493,8 +494,8 @@ def test_dead_member_is_removed_after_grace_period_and_snapshot_before_replaceme
     ],
 )
 def test_dead_member_is_kept_if_replacement_could_not_join(view: ClusterView, reason: str) -> None:
-    waited = Progress(waited_for="dead", waited=DEAD_MEMBER_SECONDS, snapshot_taken=True)
-    steps = plan_steps(build_goal(1, 3, 4, 5, 9, added=5), view, waited)
+    goal = build_goal(1, 3, 4, 5, 9, added=5)
+    steps = plan_steps(goal, view, Progress(snapshot_taken=True), dead_for=DEAD_MEMBER_SECONDS)
     assert not steps[0].startswith("remove")
     assert reason in steps[0]
 

@@ -14,6 +14,7 @@ from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.stack import STABILIZATION_SECONDS, FakeStack
 
 
@@ -38,6 +39,20 @@ def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyP
     )
     assert len(poll_times) < 300
     assert poll_times[-1] < arrived + 2
+
+
+def test_overtaken_event_takes_no_further_step_even_if_that_step_stores_nothing() -> None:
+    world = FakeStack(settings={"ProtectMachines": "false"})
+    members = [*world.create_cluster(1), world.launch_member("etcd-2")]
+
+    def overtake_once_the_learner_has_started() -> None:
+        if any(member.is_learner and member.started for member in world.etcd.members):
+            world.bucket.write_state(STATE_PREFIX, *world.bucket.read_state(STATE_PREFIX))
+
+    world.clock.ticks.append(overtake_once_the_learner_has_started)
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(members, "growth")
+    assert world.list_member_names() == ["etcd-1"]
 
 
 def test_shrink_takes_one_snapshot_and_moves_leader_once() -> None:

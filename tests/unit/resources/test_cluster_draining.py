@@ -10,6 +10,7 @@ from etcd_resize.errors import GaveUp, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.rules import can_drain_member
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.etcd import FakeCluster, FakeGateway
@@ -136,7 +137,7 @@ def test_large_member_is_drained_and_not_leader_during_defragmentation(
         ("etcd-3", ["etcd-2", "etcd-3"]),
         ("etcd-1", ["etcd-1", "etcd-2", "etcd-3"]),
     ]
-    assert world.bucket.read_restart_lock_expiry(STATE_PREFIX) == 0
+    assert world.bucket.read_restart_lock(STATE_PREFIX).until == 0
 
 
 @pytest.mark.parametrize("in_use", [10**8, 3 * 10**8], ids=["paused", "drained"])
@@ -184,7 +185,8 @@ def test_no_drain_for_defragmentation_during_resize() -> None:
 
 def test_defragmentation_is_refused_while_restart_lock_is_held() -> None:
     world, machines = create_fragmented_cluster()
-    with world.stack().hold_restart_lock(100), pytest.raises(Refused, match=r"another command .* 2 minutes"):
+    world.bucket.write_restart_lock(STATE_PREFIX, RestartLock(world.clock.now + 100))
+    with pytest.raises(Refused, match=r"another command .* 2 min"):
         run_defragmentation(world)
     assert (list_drained_members(machines), world.etcd.history) == ([], [])
 
@@ -200,5 +202,5 @@ def test_defragmentation_stops_if_drained_member_does_not_recover(
     assert (
         list_drained_members(machines),
         world.etcd.history,
-        world.bucket.read_restart_lock_expiry(STATE_PREFIX),
+        world.bucket.read_restart_lock(STATE_PREFIX).until,
     ) == (["etcd-2"], [], 0)

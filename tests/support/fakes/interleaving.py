@@ -1,0 +1,79 @@
+"""Run one command on a simulated stack in the middle of another, in a fixed order."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import count
+from threading import Event, current_thread
+
+import pytest
+
+from etcd_resize.model.restart_lock import RestartLock
+from tests.support.fakes.outage_scenario import Scenario
+
+MAX_LOCK_READS = 3
+"""A command that has found the lock held this often is waiting for it."""
+
+
+class Interleaving:
+    """Two commands, of which the second starts when the first has reached the point with the number ``point``.
+
+    Point 0 is between the first check and the acquisition of the lock, and there is another just before each
+    disruptive step. The second command runs until it ends, has a member down, or waits for the lock. It continues when
+    the first has ended. Only one of the two threads runs at any time.
+    """
+
+    def __init__(self, scenario: Scenario, first: str, second: str, point: int) -> None:
+        self._scenario, self._world = scenario, scenario.world
+        self._first, self._second, self._point = first, second, point
+        self._first_thread, self._pool = current_thread(), ThreadPoolExecutor(1)
+        self._points, self._lock_reads = count(), count(1)
+        self._is_suspended, self._may_continue = Event(), Event()
+        self._second_run: Future[None] | None = None
+        self._read_lock, self._has_first_read_lock = self._world.bucket.read_restart_lock, False
+
+    def run(self) -> bool:
+        """Run both commands, and return whether the first has reached the point at which the second starts."""
+        with pytest.MonkeyPatch.context() as patch, self._pool:
+            patch.setattr(self._scenario, "seconds_between_commands", 0.0)
+            patch.setattr(self._world, "before_step", self._start_second_at_point)
+            patch.setattr(self._world, "after_step", self._suspend_second_if_member_is_down)
+            patch.setattr(self._world.bucket, "read_restart_lock", self._read_lock_after_hooks)
+            try:
+                self._scenario.try_run(self._first)
+            finally:
+                self._may_continue.set()
+        if self._second_run:
+            self._second_run.result()
+        self._world.clock.sleep(self._scenario.seconds_between_commands)
+        return self._second_run is not None
+
+    def _start_second_at_point(self) -> None:
+        if current_thread() is self._first_thread and next(self._points) == self._point:
+            operations = self._world.operations
+            self._second_run = self._pool.submit(self._scenario.try_run, self._second)
+            self._second_run.add_done_callback(lambda _: self._is_suspended.set())
+            self._is_suspended.wait()
+            self._world.operations = operations
+
+    def _suspend_second(self) -> None:
+        if current_thread() is not self._first_thread and not self._is_suspended.is_set():
+            operations = self._world.operations
+            self._is_suspended.set()
+            self._may_continue.wait()
+            self._world.operations = operations
+
+    def _suspend_second_if_member_is_down(self) -> None:
+        # The drain before a removal does not count, because the removal has the larger effect.
+        if self._world.etcd.down and not self._second.startswith(("resize", "replace")):
+            self._suspend_second()
+
+    def _read_lock_after_hooks(self, prefix: str) -> RestartLock:
+        if current_thread() is not self._first_thread:
+            is_held_by_first = self._has_first_read_lock and self._read_lock(prefix).until
+            if is_held_by_first and next(self._lock_reads) >= MAX_LOCK_READS:
+                self._suspend_second()
+        elif not self._has_first_read_lock:
+            self._start_second_at_point()
+            self._has_first_read_lock = True
+        return self._read_lock(prefix)

@@ -1,0 +1,372 @@
+"""Break a simulated stack, and run the real commands and functions on it while its quorum is watched."""
+
+from __future__ import annotations
+
+import random
+import shlex
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
+from etcd_resize.model.records import State
+from etcd_resize.planning.health.assessment import Quorum
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.summary import format_health_headline
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.restart import gate, procedure
+from tests.support.fakes import events
+from tests.support.fakes.certificates import invoke_action
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+
+MAX_ADVISED_COMMANDS = 4
+FAULTS = (
+    *["hidden", "cut", "stopped"] * 3,
+    *("all hidden", "crashed", "terminated", "slow", "removed", "added voter", "added learner"),
+)
+WARNINGS = ("Clients cannot write meanwhile", "may still serve clients, and will be stopped")
+"""What a command must have printed before it may interrupt a working cluster."""
+BLIND_RESTART_WARNINGS = ("without a check that the others keep the quorum", "so the quorum is unknown")
+"""These excuse the restart of a single member, if a fault that the functions cannot see has used up the spare vote."""
+
+
+@dataclass
+class WatchedStack(SimulatedStack):
+    """A simulated stack that fails the test if an action takes its quorum away without a warning."""
+
+    operations: Any = None
+    """The operations of the command that is running, or None while the test itself breaks the cluster."""
+    stopped_by_command: set[str] = field(default_factory=set)
+    unannounced_outages: list[str] = field(default_factory=list)
+    paused: set[int] = field(default_factory=set)
+    """The IDs of the members that are being drained, defragmented, or restarted by their agents."""
+    before_step: Callable[[], None] = lambda: None
+    """A hook that runs after a command's last check, just before its disruptive step takes effect."""
+    after_step: Callable[[], None] = lambda: None
+    """A hook that runs while the effect of that step lasts."""
+
+    @contextmanager
+    def watch_quorum(
+        self, action: str, *, is_disruptive: bool = True, is_pause: bool = False
+    ) -> Iterator[None]:
+        """Record an outage if the block takes the quorum away. A cluster of one or two members may be paused."""
+        is_excused = is_pause and len(self.etcd.voters) < 3
+        if is_disruptive:
+            self.before_step()
+        had_quorum = self.etcd.has_quorum
+        yield
+        if self.operations and had_quorum and not (self.etcd.has_quorum or is_excused):
+            excuses = WARNINGS + (BLIND_RESTART_WARNINGS if len(self.stopped_by_command) == 1 else ())
+            if not any(text in self.operations.output.getvalue() for text in excuses):
+                self.unannounced_outages.append(action)
+        if is_disruptive:
+            self.after_step()
+
+    def pause_member(self, action: str, member: Member) -> None:
+        """Take a member away for a moment, in which the cluster must keep its quorum."""
+        with self.watch_quorum(f"{action} {member.name}", is_pause=True):
+            self.paused.add(member.id)
+            self.etcd.down.add(member.id)
+        self.paused.discard(member.id)
+        self.synchronize()
+
+    def synchronize(self) -> None:
+        super().synchronize()
+        self.etcd.down |= self.paused
+
+    def set_power(self, instance: str, *, is_powered: bool) -> None:
+        (self.stopped_by_command.discard if is_powered else self.stopped_by_command.add)(instance)
+        with self.watch_quorum(f"stop {instance}", is_disruptive=not is_powered):
+            super().set_power(instance, is_powered=is_powered)
+
+    def send_command(self, identity: Identity, text: str) -> None:
+        # A drained etcd restarts, unless it is removed first. So does one that gets a voucher for its authorities.
+        if text.startswith("DRAIN") or "BEGIN VOUCHER" in text:
+            for voter in self.etcd.voters:
+                if identity.address in voter.hosts:
+                    self.pause_member("restart", voter)
+        with self.watch_quorum(f"{text.split(maxsplit=1)[0]} {identity.name}", is_disruptive=False):
+            super().send_command(identity, text)
+
+
+class AdoptingStack(Stack):
+    """The stack as it would be if it had joined a cluster that already had the member ``old_name``."""
+
+    def __init__(self, world: SimulatedStack, old_name: str) -> None:
+        super().__init__(world.create_services(), events.STATE_PREFIX)
+        self.settings, self._old_name = replace(self.settings, endpoints=world.state.endpoints), old_name
+
+    @property
+    def state(self) -> State:
+        state = super().state
+        return replace(
+            state, members=tuple(own for own in state.members if own.desired.name != self._old_name)
+        )
+
+
+class Scenario:
+    """One generated cluster, and the commands that a user runs on it."""
+
+    def __init__(self, seed: int, patch: pytest.MonkeyPatch, size: int = 0, *, tls: bool = False) -> None:
+        """Create a cluster that etcd-1 leads. Without ``size``, the seed chooses one."""
+        self.random, self.transcript = random.Random(seed), [f"seed {seed}"]  # noqa: S311
+        self.world = world = WatchedStack(settings={"Tls": "on"} if tls else {})
+        self.slow_ids: set[int] = set()
+        self.seconds_between_commands = 300.0
+        world.resize(size or self.random.choice((1, 2, 3, 4, 5, 5)))
+        world.write()
+        world.take_snapshot()
+        get_health, remove, move_leader = world.etcd.get_health, FakeGateway.remove, FakeGateway.move_leader
+
+        def get_delayed_health(member: Member) -> Health:
+            health = get_health(member)
+            is_slow = member.id in self.slow_ids and health.serving
+            if is_slow and len(self.slow_ids) > 1:  # Without evidence, two slow members cannot be told apart.
+                world.etcd.metrics[member.id] = {"started_at": world.clock.now, "slow_fsyncs": 70}
+            if is_slow and member.id == world.etcd.leader:
+                return replace(health, read_seconds=0.9)
+            return replace(health, serving=False, problem=TIMEOUT_PROBLEM) if is_slow else health
+
+        def watch_removal(gateway: FakeGateway, member: Member) -> None:
+            with world.watch_quorum(f"remove {member.name}"):
+                remove(gateway, member)
+
+        def watch_transfer(gateway: FakeGateway, leader: Member, target: Member) -> None:
+            """Count the leader as stopped if a schedule deposes it, because that only ever prepares its restart."""
+            with world.watch_quorum(f"depose {leader.name}"):
+                move_leader(gateway, leader, target)
+                world.etcd.down |= {leader.id} if self.transcript[-1] == "$ schedules" else set()
+            world.synchronize()
+
+        def watch_defragmentation(gateway: FakeGateway, member: Member) -> None:
+            world.pause_member("defragment", member)
+            defragment(gateway, member)
+
+        defragment = FakeGateway.defragment
+        patch.setattr(FakeGateway, "defragment", watch_defragmentation)
+        patch.setattr(FakeGateway, "move_leader", watch_transfer)
+        patch.setattr(gate, "time", world.clock)
+        patch.setattr(procedure, "get_stack", lambda *_: world.operations.stack)
+        connection = SimpleNamespace(connect_to_cluster=lambda: world.stack().connect(world.state))
+        patch.setattr(world.etcd, "get_health", get_delayed_health)
+        patch.setattr(world.instances, "reboot", lambda instance: self.restart_instances([instance]))
+        patch.setattr(FakeGateway, "remove", watch_removal)
+        patch.setattr(cluster_repair, "ClusterConnection", lambda *_: connection)
+        patch.setattr(cluster_repair, "poll_until", lambda condition, _: condition())
+        patch.setattr(
+            cluster_repair,
+            "_delete_orphaned_instances_and_their_stacks",
+            lambda _, __, ids: [*map(world.destroy, ids)],
+        )
+        patch.setattr(procedure, "poll_until", lambda condition, _: condition())
+        patch.setattr(procedure, "_restart_instances", lambda _, ids, __: self.restart_instances(ids))
+        patch.setattr(
+            procedure.members,
+            "list_instances",
+            lambda *_, managed: world.operations.instances.list_instances(managed),
+        )
+
+    def restart_instances(self, instances: list[str]) -> None:
+        for is_powered in (False, True):
+            for instance in instances:
+                self.world.set_power(instance, is_powered=is_powered)
+
+    # --- Faults ---
+
+    def break_cluster(self) -> None:
+        count = self.random.randint(1, 3)
+        if self.random.random() < 0.15:
+            self.fail_resize()
+            count -= 1
+        for fault in self.random.choices(FAULTS, k=count):
+            numbers = range(1, len(self.world.member_entries) + 1)
+            self.inject_fault(fault, *self.random.sample(numbers, min(2, len(numbers))))
+
+    def inject_fault(self, fault: str, number: int = 1, peer_number: int = 0) -> None:
+        """Break the member with this number. A cut separates it from the member with ``peer_number``."""
+        world = self.world
+        if host := world.find_host(number):
+            peer = f" from etcd-{peer_number}" if fault == "cut" else ""
+            self.transcript.append(f"{fault}: {host.name} of {len(world.member_entries)}{peer}")
+            self.break_instance(fault, get_entry_instance(world.member_entries[number - 1]))
+            self.break_etcd(fault, host, f"etcd-{peer_number}")
+        if fault == "unfinished change":
+            state, version = world.bucket.read_state(events.STATE_PREFIX)
+            world.bucket.write_state(events.STATE_PREFIX, replace(state, settled=False), version)
+        world.synchronize()
+
+    def fail_resize(self) -> None:
+        """Grow the cluster or replace a member, and lose an instance just after the first promotion."""
+        world, size = self.world, len(self.world.member_entries)
+        is_growth, fault = self.random.random() < 0.7, self.random.choice(("terminated", "crashed", "hidden"))
+        name = f"etcd-{size + 1 if is_growth else 1}"
+
+        def lose_new_member() -> None:
+            self.break_instance(fault, max(key for key, host in world.hosts.items() if host.name == name))
+            world.synchronize()
+
+        world.call_after_change(f"promote {name}", lose_new_member)
+        result = world.deploy(size + 2) if is_growth else world.deploy(size, Replace1="new")
+        world.etcd.history = []
+        self.transcript.append(f"new {name} of {size} {fault}: {result.reason}")
+
+    def break_instance(self, fault: str, instance: str) -> None:
+        world, host = self.world, self.world.hosts[instance]
+        host.has_crashed |= fault == "crashed"
+        for other in world.hosts.values():
+            other.is_firewalled |= fault == "all hidden" or (fault == "hidden" and other is host)
+        if fault == "stopped":
+            world.set_power(instance, is_powered=False)
+        elif fault == "terminated":
+            world.destroy(instance)
+
+    def break_etcd(self, fault: str, host: Any, peer_name: str) -> None:
+        etcd = self.world.etcd
+        member = next((voter for voter in etcd.voters if host.machine.identity.address in voter.hosts), None)
+        others = [voter for voter in etcd.voters if voter != member]
+        if member and fault == "slow":
+            self.slow_ids.add(member.id)
+        elif member and fault == "cut":
+            peers = [other.id for other in others if other.name == peer_name]
+            etcd.broken_links |= {link for peer in peers for link in ((member.id, peer), (peer, member.id))}
+        elif member and others and fault == "removed" and etcd.has_quorum:
+            etcd.members.remove(member)
+        elif (
+            fault.startswith("added") and etcd.has_quorum and all(listed.id != 99 for listed in etcd.members)
+        ):
+            etcd.members.append(
+                Member(99, "", ("http://10.0.9.9:2380",), is_learner=fault == "added learner")
+            )
+
+    # --- Commands ---
+
+    def run_arbitrary_command(self) -> None:
+        """Do what a user or a schedule might do without asking ``status``. A refusal is a valid outcome."""
+        size = len(self.world.member_entries)
+        names = [
+            f"etcd-{number}"
+            for number in self.random.sample(range(1, size + 1), self.random.randint(1, size))
+        ]
+        commands = (
+            *[f"restart {' '.join(names)}", f"restart {names[0]}", "schedules"] * 2,
+            *(f"replace {names[0]}", f"resize {self.random.randint(1, 5)}", "repair", "repair --dry-run"),
+            self.random.choice(("defragment small", "defragment large")),
+        )
+        for command in ("schedules",) * bool(self.world.etcd.broken_links) + (self.random.choice(commands),):
+            self.try_run(command)
+
+    def try_run(self, command: str) -> None:
+        """Run a command, and decline its questions. A refusal is a valid outcome."""
+        with suppress(CommandError, EtcdResizeError):
+            self.run(command, confirms=False)
+
+    def run(self, command: str, *, confirms: bool) -> None:
+        world = self.world
+        world.operations = SimulatedOperations(world, lambda _: confirms)
+        world.stopped_by_command.clear()
+        self.transcript.append(f"$ {command}")
+        try:
+            match command.split():
+                case ["schedules"]:
+                    self.run_schedules()
+                case ["defragment", "small" | "large" as size]:
+                    self.defragment("defragment", 400 * 10**6 if size == "large" else 10**6)
+                case ["adopt", name]:
+                    ids = [member.id for member in world.etcd.members if member.name == name]
+                    event = {"action": "remove-old-member", "members": ids}
+                    run_maintenance_action(AdoptingStack(world, name), event, 800)
+                case ["disconnect"]:
+                    world.operations.console.print(invoke_action(world, "disconnect"))
+                case _:
+                    self.dispatch(build_parser().parse_args(shlex.split(command)), world.operations)
+        except (CommandError, EtcdResizeError) as error:
+            world.operations.console.print(f"error: {error}")
+            raise
+        finally:
+            self.transcript.append(world.operations.output.getvalue())
+            world.operations = None
+            world.clock.sleep(self.seconds_between_commands)
+            assert not world.unannounced_outages, (
+                f"the quorum was lost without a warning: {world.unannounced_outages}"
+            )
+
+    def dispatch(self, arguments: Any, operations: SimulatedOperations) -> None:
+        world = self.world
+        if arguments.command == "restart":
+            procedure.restart_members(
+                operations.account, operations.stack, arguments.members, None, operations.console
+            )
+        elif arguments.command == "replace":
+            operations.update_stack(", ".join(word for word in arguments.words if "=" not in word) or "all")
+        elif arguments.command == "resize":
+            operations.console.print(world.deploy(arguments.size).reason)
+        elif arguments.dry_run:
+            before = repr((world.hosts, world.state, world.etcd.history))
+            operations.console.print(*RepairWorkflow(operations).describe_next_steps())
+            assert repr((world.hosts, world.state, world.etcd.history)) == before
+        else:
+            assert arguments.command == "repair"
+            RepairWorkflow(operations).run()
+
+    def run_schedules(self) -> None:
+        """Run the automatic healing for three minutes, and then the defragmentation of large databases."""
+        world = self.world
+        for _ in range(2):
+            heal_dead_member(world.stack(), check_cluster_health(world.stack()), 600.0)
+            world.clock.sleep(min(180, self.seconds_between_commands))
+        self.defragment("tidy", 400 * 10**6)
+
+    def defragment(self, action: str, bytes_in_use: int) -> None:
+        """Run a maintenance action on databases that consist mostly of free space."""
+        world = self.world
+        world.etcd.sizes = {member.id: (900 * 10**6, bytes_in_use) for member in world.etcd.members}
+        world.etcd.versions = dict.fromkeys(world.etcd.sizes, "3.6.17")
+        try:
+            run_maintenance_action(world.stack(), {"action": action}, 800)
+        finally:
+            world.etcd.sizes, world.etcd.versions = {}, {}
+
+    def check_status(self) -> tuple[Situation, str]:
+        """Check that ``status`` claims nothing that is false, and return its situation and its next command."""
+        self.world.synchronize()
+        situation = SimulatedOperations(self.world).observe_cluster()
+        findings = diagnose_problems(situation)
+        headline, command = format_health_headline("etcd", situation, findings), choose_next_command(findings)
+        self.transcript += [headline, *(f"- {finding} [{finding.obstacle}]" for finding in findings)]
+        assert situation.assessment.quorum != (Quorum.LOST if self.world.etcd.has_quorum else Quorum.PRESENT)
+        assert not ("is fine" in headline and (command or not situation.is_healthy))
+        if not (command or situation.is_healthy):
+            etcd = self.world.etcd
+            assert etcd.hidden or etcd.broken_links or self.slow_ids, "a command could have fixed this"
+            assert any(finding.remedy for finding in findings), "nothing says what a person must do"
+        return situation, command.removeprefix("etcd-resize ")
+
+    def follow_advice(self) -> None:
+        for _ in range(MAX_ADVISED_COMMANDS):
+            if not (command := self.check_status()[1]):
+                return
+            try:
+                self.run(command, confirms=True)
+            except CommandError as error:
+                # A restart may turn out not to help. Only a person may then decide to give up data.
+                if "--give-up" in str(error) and "Restarting" in self.transcript[-1]:
+                    return
+                if "not healthy yet" not in str(error):
+                    pytest.fail(f"the advised command was refused: {error}")
+        assert not self.check_status()[1], "the advice does not end"
