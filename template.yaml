@@ -257,8 +257,10 @@ Parameters:
   ExistingTlsBucketKey:
     Type: String
     Default: ''
-    AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?
-    ConstraintDescription: must be an object in a bucket without s3://, like my-bucket/etcd/authority.json
+    AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.'()/-]{1,256})?
+    ConstraintDescription: >-
+      must be an object in a bucket without s3://, like my-bucket/etcd/authority.json, whose key has only ASCII letters,
+      digits and any of ! _ . ' ( ) / -
     Description: >-
       The S3 object that holds your certificate authority, such as that of an existing cluster, written as bucket/key. The object
       must be JSON with the two fields certificate and key, both in PEM format. If this is empty, the stack creates a CA.
@@ -276,10 +278,10 @@ Parameters:
   BaseUserData:
     Type: String
     Default: ''
-    AllowedPattern: '[A-Za-z0-9+/=\s]*|s3://[a-z0-9][a-z0-9.-]{2,62}/[!-~]{1,512}'
+    AllowedPattern: '[A-Za-z0-9+/=\s]*|s3://[a-z0-9][a-z0-9.-]{2,62}/[!-)+->@-~]{1,512}'
     ConstraintDescription: >-
       must be your document in base64, as base64 -w0 user-data.yaml prints it, or an object in a bucket, like
-      s3://my-bucket/user-data.yaml
+      s3://my-bucket/user-data.yaml, whose key is ASCII without spaces and without the wildcards * and ?
     Description: >-
       Your own UserData for the instances, in base64. The stack combines it with the UserData that installs etcd. If the
       value would have more than 4,096 characters, upload the file to a bucket, and set its address instead, like
@@ -436,9 +438,10 @@ Parameters:
   RestoreFrom:
     Type: String
     Default: ''
-    AllowedPattern: (s3://[a-z0-9][a-z0-9.-]{2,62}/[!-~]{1,512}|off)?
+    AllowedPattern: (s3://[a-z0-9][a-z0-9.-]{2,62}/[!-)+->@-~]{1,512}|off)?
     ConstraintDescription: >-
-      must be a snapshot in a bucket, and not a URL with https, like s3://my-bucket/etcd/snapshots/monday.db, or off
+      must be a snapshot in a bucket, and not a URL with https, like s3://my-bucket/etcd/snapshots/monday.db, or off. Its key
+      must be ASCII without spaces and without the wildcards * and ?, so copy any other snapshot to such a key
     Description: >-
       The snapshot from which a new cluster starts, like s3://bucket/key. It can be from an earlier stack. This applies only
       when the stack is created. If an earlier stack of the same name has failed to restore its snapshot, an empty value is

@@ -24,8 +24,9 @@ from botocore.exceptions import (
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.follow_up import complete_advised_commands
+from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.streams import escape_output, filter_output
 from etcd_resize_cli.subcommands.help import print_topic
 from etcd_resize_cli.subcommands.parsers import (
     SubcommandParser,
@@ -51,10 +52,12 @@ RECORDED_COMMANDS = {
 """The commands that ``status`` can suggest. Their runs are recorded in the command history."""
 COMMANDS_WITHOUT_STACK = {"list", "role", "user_data"}
 """The commands that do not act on one cluster."""
-DATA_COMMANDS = {"connect", "list", "logs", "role", "terraform", "user_data", "vpc"}
-DATA_OPTIONS = ("json", "parameters", "by_prefix", "prefix")
-DATA_ACTIONS = {"add", "renew"}
-"""The commands, options and actions with which standard output carries data, which must stay as it is."""
+VERBATIM_COMMANDS = {"connect", "terraform", "user_data", "vpc"}
+"""The commands whose standard output is input for another program, and has no text from etcd. It is not escaped."""
+DATA_COMMANDS = {*VERBATIM_COMMANDS, "list", "logs", "role"}
+DATA_OPTIONS = ("json", "parameters", "by_prefix", "prefix", "list")
+DATA_ACTIONS = {"add", "list", "renew"}
+"""The commands, options and actions with which standard output carries data, and no advice to complete."""
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """The error codes with which AWS rejects expired credentials."""
 EXPIRED_CREDENTIALS_MESSAGE = (
@@ -212,7 +215,7 @@ def _run_command_and_report_errors(
 
     An expected exception is printed without a traceback, and results in the status 1. The commands in
     ``RECORDED_COMMANDS`` are also recorded in the local command history. Until ``output_context``
-    is closed, each advised command gets the user's stack, region and profile.
+    is closed, the output is filtered.
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     # These imports load boto3, which takes a second. --help should not wait for it.
@@ -225,11 +228,7 @@ def _run_command_and_report_errors(
     try:
         needs_stack = arguments.command not in COMMANDS_WITHOUT_STACK
         arguments = selection.resolve_global_options(arguments, needs_stack=needs_stack)
-        output_context.enter_context(
-            complete_advised_commands(
-                arguments, build_parser().subcommand_names, is_stdout_data=_prints_data(arguments)
-            )
-        )
+        _install_output_filters(arguments, output_context)
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
@@ -249,6 +248,18 @@ def _run_command_and_report_errors(
         return 1
     denials.warn_about_skipped_steps()
     return status
+
+
+def _install_output_filters(arguments: argparse.Namespace, output_context: ExitStack) -> None:
+    """Add the user's stack, region and profile to advised commands, and escape control characters."""
+    complete_commands = partial(
+        add_global_options, arguments=arguments, subcommands=build_parser().subcommand_names
+    )
+    output_context.enter_context(
+        filter_output(complete_commands, includes_stdout=not _prints_data(arguments))
+    )
+    is_verbatim = arguments.command in VERBATIM_COMMANDS or getattr(arguments, "parameters", False)
+    output_context.enter_context(filter_output(escape_output, includes_stdout=not is_verbatim))
 
 
 def _prints_data(arguments: argparse.Namespace) -> bool:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 
 from etcd_resize.errors import ProblemKind
+from etcd_resize.model.text import format_command
 
 
 class CommandError(Exception):
@@ -22,4 +22,6 @@ class CommandError(Exception):
 def format_global_options(arguments: Namespace) -> str:
     """Return the user's ``--stack``, ``--region`` and ``--profile`` options, for use in a suggested command."""
     options = {name: getattr(arguments, name, "") for name in ("stack", "region", "profile")}
-    return shlex.join(word for name, value in options.items() if value for word in (f"--{name}", value))
+    return format_command(
+        *(word for name, value in options.items() if value for word in (f"--{name}", value))
+    )

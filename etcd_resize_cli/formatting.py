@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
+
+from etcd_resize.model.text import escape_text
 
 AGE_IN_HOURS_THRESHOLD = 2
 """An age of at least this many hours is shown in hours instead of minutes."""
-_CONTROL_CHARACTER_PATTERN = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""The characters that a terminal interprets, or that reorder the text. Tabs and line feeds are not included."""
 
 
 def format_table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return one line per row, with the cells left-aligned in columns."""
+    """Return one line per row, with the cells escaped and left-aligned in columns."""
+    rows = [[*map(escape_text, row)] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
@@ -24,8 +24,3 @@ def format_age(seconds: float) -> str:
         if seconds < AGE_IN_HOURS_THRESHOLD * 3600
         else f"{seconds / 3600:.0f} hours"
     )
-
-
-def escape_control_characters(text: str) -> str:
-    r"""Replace the control characters in untrusted text with visible escapes, such as ``\x1b``."""
-    return _CONTROL_CHARACTER_PATTERN.sub(lambda match: match[0].encode("unicode_escape").decode(), text)

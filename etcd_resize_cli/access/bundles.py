@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import fcntl
-import json
+import math
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -13,6 +13,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from urllib.parse import urlsplit
 
+import yaml
+
+from etcd_resize.model.text import escape_text
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.errors import CommandError
 
@@ -130,34 +133,36 @@ def format_patroni_settings(
     If there is a ``user`` but no ``password``, a comment takes the place of the password.
     """
     urls = [urlsplit(url) for url in endpoints.split(",")]
-    yield "etcd3:"
     hosts = [url.netloc for url in urls]
     # The endpoints are addresses for as long as a member's certificate lacks the DNS names.
     if domain and all(f".{domain}:" in host for host in hosts):
         hosts.insert(0, f"{domain}:{urls[0].port}")
-    yield "  # If Patroni or patronictl cannot start because the first host fails, put a healthy member first."
-    yield f"  hosts: [{', '.join(hosts)}]"
-    yield "  use_proxies: true"
-    yield f"  protocol: {urls[0].scheme}"
+    settings = {"hosts": hosts, "use_proxies": True, "protocol": urls[0].scheme}
     if user:
-        yield f"  username: {user}"
+        settings["username"] = user
     if password:
-        yield f"  password: {password}"
-    elif user:
-        yield f"  # password: add that of {user}"
+        settings["password"] = password
     if urls[0].scheme == "https":
-        yield from _format_certificate_path_settings("  ", ("cacert", "cert", "key"), folder)
+        settings |= _build_certificate_path_settings(("cacert", "cert", "key"), folder)
+    for line in _dump_yaml_lines({"etcd3": settings}):
+        if line.startswith("  hosts:"):
+            yield "  # If Patroni or patronictl cannot start because the first host fails, put a healthy member first."
+        yield line
+    if user and not password:
+        yield f"  # password: add that of {escape_text(user)}"
 
 
-def format_kubeadm_settings(endpoints: str, folder: Path) -> Iterator[str]:
-    """Yield the YAML lines of the ``etcd`` section of kubeadm's ``ClusterConfiguration``."""
-    yield "etcd:"
-    yield "  external:"
-    yield f"    endpoints: {json.dumps(endpoints.split(','))}"
-    yield from _format_certificate_path_settings("    ", ("caFile", "certFile", "keyFile"), folder)
+def format_kubeadm_settings(endpoints: str, folder: Path) -> list[str]:
+    """Return the YAML lines of the ``etcd`` section of kubeadm's ``ClusterConfiguration``."""
+    paths = _build_certificate_path_settings(("caFile", "certFile", "keyFile"), folder)
+    return _dump_yaml_lines({"etcd": {"external": {"endpoints": endpoints.split(","), **paths}}})
 
 
-def _format_certificate_path_settings(indent: str, settings: tuple[str, ...], folder: Path) -> Iterator[str]:
-    """Yield one YAML line each for the paths of the CA certificate, the client certificate and the key."""
-    for setting, file in zip(settings, BUNDLE_FILE_NAMES.values(), strict=True):
-        yield f"{indent}{setting}: {folder / file}"
+def _build_certificate_path_settings(names: tuple[str, ...], folder: Path) -> dict[str, str]:
+    """Return the paths of the CA certificate, the client certificate and the key, under these names."""
+    return {name: str(folder / file) for name, file in zip(names, BUNDLE_FILE_NAMES.values(), strict=True)}
+
+
+def _dump_yaml_lines(document: Mapping[str, object]) -> list[str]:
+    """Serialize settings with each list on one line. The result is ASCII, so it suits a reader in any locale."""
+    return yaml.safe_dump(document, default_flow_style=None, sort_keys=False, width=math.inf).splitlines()

@@ -9,7 +9,7 @@ import hashlib
 import json
 import sys
 from argparse import Namespace
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
 
@@ -189,7 +189,7 @@ def _issue_certificate_and_print_settings(application: Application, arguments: N
     elif kubernetes:
         notes.append(f"etcd has the user {name} with the role root, which Kubernetes needs to compact.")
     if kubernetes:
-        settings = bundles.format_kubeadm_settings(endpoints, store.install_path)
+        settings: Iterable[str] = bundles.format_kubeadm_settings(endpoints, store.install_path)
     else:
         authentication = check_response.get("Authentication", "unknown")  # Release 0.6 does not report it.
         notes += _build_password_required_notes(name, authentication)

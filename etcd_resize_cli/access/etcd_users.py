@@ -11,6 +11,7 @@ from argparse import Namespace
 from pathlib import Path
 
 from etcd_resize.model import maintenance_operations as operations
+from etcd_resize.model.text import escape_text, format_command, format_name
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
@@ -56,10 +57,12 @@ def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Name
     else:
         notes = _add_user_without_certificate(account, stack, arguments, password)
     if arguments.secret:
-        notes.append(
-            "Add the password to the settings below. This prints it: aws secretsmanager get-secret-value --secret-id"
-            f" {arguments.secret} --query SecretString --output text{' | jq -r .password' * arguments.certificate}"
+        command = format_command(
+            *("aws", "secretsmanager", "get-secret-value", "--secret-id", arguments.secret),
+            *("--query", "SecretString", "--output", "text"),
         )
+        extraction = " | jq -r .password" if arguments.certificate else ""
+        notes.append(f"Add the password to the settings below. This prints it: {command}{extraction}")
     print(*notes, sep="\n", file=sys.stderr)
     printed_password = "" if arguments.secret else password
     print(
@@ -121,7 +124,7 @@ def _create_etcd_user(account: Account, stack: Stack, arguments: Namespace, pass
     response = send_request(account, stack, operations.AddUser(arguments.user, password, prefix, root))
     notes = [f"{arguments.user} can read and write {arguments.prefix or 'everything'}."]
     if response["Others"]:
-        notes.append(f"These users can read or write there, too: {response['Others']}.")
+        notes.append(f"These users can read or write there, too: {escape_text(response['Others'])}.")
     if arguments.root:
         notes.append(f"For etcdctl, set ETCDCTL_USER={arguments.user}:PASSWORD with the password below.")
     if response["Authentication"] == "disabled":
@@ -144,7 +147,8 @@ def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str
 
     Such a prefix may belong to an application for which a user has not been added yet.
     """
-    return f"No user can read the keys under {', '.join(response['Unowned'])}." if response["Unowned"] else ""
+    prefixes = ", ".join(map(format_name, response["Unowned"]))
+    return f"No user can read the keys under {prefixes}." if prefixes else ""
 
 
 def _confirm_and_enable_or_disable_auth(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -12,6 +11,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, DEFAULT_INSTALL_PATH, KeyCheck
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud import denials
@@ -140,7 +140,7 @@ class Secret:
         if _get_error_code(error) == "InvalidRequestException" and "for deletion" in str(error):
             raise CommandError(
                 f"the secret {self.name} is scheduled for deletion: choose another name with --secret, or run aws"
-                f" secretsmanager restore-secret --secret-id {shlex.quote(self.name)}"
+                f" secretsmanager restore-secret --secret-id {format_command(self.name)}"
             ) from error
 
 
@@ -202,7 +202,7 @@ class SecretBundle:
         )
 
     def __str__(self) -> str:
-        read = f"get-secret-value --secret-id {shlex.quote(self.name)} --query SecretString --output text"
+        read = f"get-secret-value --secret-id {format_command(self.name)} --query SecretString --output text"
         write = f"""printf %s "$json" | jq -j --arg file $file '.[$file]' > {self.install_path}/$file"""
         return (
             f"The files are in the secret {self.name}. This installs them on the client's machine:\n(umask 077;"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 from contextlib import suppress
 
@@ -10,6 +9,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.report import HealthReport
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
@@ -129,13 +129,11 @@ def _print_restore_command(account: Account, stack: Stack, options: str) -> None
     """
     with suppress(ClientError, CommandError):  # The user may lack permission to list the bucket.
         if uris := [*snapshots.list_snapshots(account, stack)]:
-            restore_arguments = shlex.join(
-                [
-                    uris[-1],
-                    *release_template.list_non_default_parameters(
-                        stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
-                    ),
-                ]
+            restore_arguments = format_command(
+                uris[-1],
+                *release_template.list_non_default_parameters(
+                    stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
+                ),
             )
             command = " ".join(filter(None, ("etcd-resize", options, "restore", restore_arguments)))
             print(f"This creates the cluster again from its newest snapshot:\n{command}")

@@ -145,6 +145,7 @@ class StackChanger:
             for parameter in summary.get("Parameters", ())
         }
         requested = {**parameters.parse_assignments(assignments, declared), **requested}
+        release_template.check_characters(requested)
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         if not is_announced:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.text import format_command
+from etcd_resize_cli.assignments import format_assignments
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
@@ -84,4 +85,4 @@ def _format_warning(deployment: str, instruction: str, lines: Sequence[str]) -> 
 
 
 def _format_values(parameters: Mapping[str, str]) -> str:
-    return shlex.join(f"{name}={value}" for name, value in parameters.items())
+    return format_command(*format_assignments(parameters.items()))

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
+from typing import Any
 
+from etcd_resize.etcd.options import remove_option_punctuation
+from etcd_resize.model.text import QUOTE_CHARACTERS, describe_refused_character
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.errors import CommandError
-
-QUOTE_CHARACTERS = "\"'\u201c\u201d\u201e\u2018\u2019"
-"""The quotation marks that users may accidentally copy along with a value."""
 
 
 def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -> dict[str, str]:
@@ -19,16 +20,15 @@ def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -
     """
     values: dict[str, str] = {}
     problems = []
-    for assignment in _rejoin_split_lists(assignments):
-        name, equals, value = (part.strip() for part in assignment.partition("="))
-        if not equals:
-            problems.append(f"{assignment!r} has no value: type NAME=VALUE, like ClusterSize=3")
-        elif name not in declared:
+    pairs, operands = split_words(assignments)
+    for name, value in pairs:
+        if name not in declared:
             problems.append(describe_unknown_name(name, declared))
         elif name in values:
             problems.append(f"{name} is there twice")
         else:
-            values[name] = _normalize_value(value, declared[name])
+            values[name] = _normalize_value(name, value, declared[name])
+    problems += [f"{word!r} has no value: type NAME=VALUE, like ClusterSize=3" for word in operands]
     if problems:
         raise CommandError("; ".join(problems))
     return values
@@ -45,15 +45,20 @@ def check_allowed_values(values: Mapping[str, str], allowed: Mapping[str, list[s
         raise CommandError("; ".join(problems))
 
 
-def _rejoin_split_lists(arguments: Iterable[str]) -> list[str]:
-    """Rejoin lists like ``SubnetIds=a, b``, which the shell splits at the space if they are not quoted."""
-    joined: list[str] = []
-    for argument in arguments:
-        if joined and "=" not in argument and (joined[-1].endswith(",") or argument.startswith(",")):
-            joined[-1] += argument
-        else:
-            joined.append(argument)
-    return joined
+def check_characters(values: Mapping[str, str], declarations: Mapping[str, Mapping[str, Any]]) -> None:
+    """Raise CommandError if a value has a character that its ``AllowedPattern`` refuses.
+
+    ``declarations`` is the section ``Parameters`` of a template. AWS's own error would not name the character.
+    """
+    problems = []
+    for name, value in values.items():
+        declaration = declarations.get(name, {})
+        pattern = declaration.get("AllowedPattern")
+        if pattern and (character := describe_refused_character(value, pattern)):
+            rule = declaration.get("ConstraintDescription", f"must match {pattern}")
+            problems.append(f"{name} has {character}, which is not allowed: it {rule}")
+    if problems:
+        raise CommandError("; ".join(problems))
 
 
 def describe_unknown_name(name: str, names: Iterable[str]) -> str:
@@ -61,12 +66,16 @@ def describe_unknown_name(name: str, names: Iterable[str]) -> str:
     by_lowercase = {name.lower(): name for name in names}
     close_matches = get_close_matches(name.lower(), by_lowercase, n=1)
     suggestion = f": do you mean {by_lowercase[close_matches[0]]}?" if close_matches else ""
-    return f"there is no parameter {name}{suggestion}"
+    character = describe_refused_character(name, "[A-Z]")
+    cause = f", whose name has {character}" if character and not name.isascii() else ""
+    return f"there is no parameter {name}{cause}{suggestion}"
 
 
-def _normalize_value(value: str, parameter_type: str) -> str:
+def _normalize_value(name: str, value: str, parameter_type: str) -> str:
     """Strip quotes and whitespace from a value, and separate the items of a list parameter with commas."""
     value = value.strip().strip(QUOTE_CHARACTERS).strip()
+    if name == "EtcdOptions":  # The functions of release 0.8 would pass the punctuation on to etcd.
+        return remove_option_punctuation(value)
     if not parameter_type.startswith(("List<", "CommaDelimitedList")):
         return value
     return ",".join(part.strip(QUOTE_CHARACTERS) for part in re.split(r"[\s,;]+", value) if part)

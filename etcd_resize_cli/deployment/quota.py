@@ -7,7 +7,6 @@ vCPUs for both, and replacing all members needs twice the vCPUs of the cluster.
 from __future__ import annotations
 
 import re
-import shlex
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -16,6 +15,7 @@ from dataclasses import dataclass, replace
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import find_instances, parse_tags
+from etcd_resize.model.text import format_command
 from etcd_resize_cli import command_line
 from etcd_resize_cli.cloud import account_plan
 from etcd_resize_cli.cloud.account import Account
@@ -356,4 +356,4 @@ def _format_quota_increase_command(demand: Demand, usage: Usage, arguments: Name
 
 def _format_profile_option(arguments: Namespace | None) -> str:
     profile = getattr(arguments, "profile", "")
-    return f" --profile {shlex.quote(profile)}" if profile else ""
+    return f" --profile {format_command(profile)}" if profile else ""

@@ -102,14 +102,21 @@ def get_allowed_values() -> dict[str, list[str]]:
     }
 
 
+def check_characters(values: Mapping[str, str]) -> None:
+    """Raise CommandError if a value has a character that the main template refuses for its parameter."""
+    parameters.check_characters(values, release_files.load_template()["Parameters"])
+
+
 def _evaluate_settings_properties(assignments: Sequence[str]) -> dict[str, str]:
     """Compute the cluster settings that the template produces for these ``NAME=VALUE`` stack parameters.
 
     The result holds the properties of the resource ``Custom::EtcdSettings``, for a stack named ``etcd``.
     """
+    requested = parameters.parse_assignments(assignments, get_parameter_types())
+    check_characters(requested)
     values = {
         **get_parameter_defaults(),
-        **parameters.parse_assignments(assignments, get_parameter_types()),
+        **requested,
         "ImageId": PLACEHOLDER_IMAGE_ID,
     }
     return TemplateEvaluator(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from botocore.exceptions import ClientError
@@ -13,6 +12,7 @@ from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, StoredSettings
 from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -71,4 +71,4 @@ def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | No
 
 
 def _parse_assignments(output: str) -> dict[str, str]:
-    return dict(re.findall(r"(\w+)=(\S+)", output))
+    return dict(split_words(output.split())[0])

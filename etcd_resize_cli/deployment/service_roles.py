@@ -236,6 +236,7 @@ def create_or_update_role(
     requested = parameters.parse_assignments(
         assignments, {name: parameter["Type"] for name, parameter in template["Parameters"].items()}
     )
+    parameters.check_characters(requested, template["Parameters"])
     if role and not (requested or tags) and role.revision >= get_bundled_role_revision():
         return role
     if role and role.revision > get_bundled_role_revision():

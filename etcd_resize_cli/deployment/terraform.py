@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli import release_files
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
@@ -86,5 +87,5 @@ def _get_parameters_to_import(stack: Stack, vpc: str) -> dict[str, str]:
     )
     return {
         "ClusterSize": stack.parameters["ClusterSize"],
-        **dict(assignment.split("=", 1) for assignment in assignments),
+        **dict(split_words(assignments)[0]),
     }

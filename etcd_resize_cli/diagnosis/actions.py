@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import chain, pairwise
 
+from etcd_resize.model.text import format_command
+from etcd_resize_cli.assignments import format_assignments, split_words
+
 PROGRAM = "etcd-resize"
+_COMMAND_PATTERN = re.compile(r"""((?:'[^']*'|"[^"]*"|(?! && ).)*)(?: && )?""", re.DOTALL)
+"""Captures one command of a line, up to the next ``&&`` that is not in quotes."""
 
 
 @dataclass(frozen=True)
@@ -74,17 +80,20 @@ def _format_action(action: Action, options: str) -> str:
         return action.line
     if isinstance(action, AwsCommand):
         pairs = (pair for pair in pairwise(shlex.split(options)) if pair[0] in {"--region", "--profile"})
-        return shlex.join(("aws", *action.words, *chain(*pairs)))
-    return " ".join(filter(None, (PROGRAM, options, *action.words)))
+        return format_command("aws", *action.words, *chain(*pairs))
+    return " ".join(filter(None, (PROGRAM, options, format_command(*action.words))))
 
 
 def parse_actions(line: str) -> tuple[Action, ...]:
     """Parse the ``command`` of a ``Problem``, which is the form in which all releases exchange their advice."""
-    return tuple(map(_parse_action, filter(None, line.split(" && "))))
+    return tuple(map(_parse_action, filter(None, _COMMAND_PATTERN.findall(line))))
 
 
 def _parse_action(line: str) -> Action:
-    program, *words = line.split(" ")
+    try:
+        program, *words = shlex.split(line)
+    except ValueError:  # Releases up to 0.8 did not quote the names of members.
+        program, *words = line.split(" ")
     if program != PROGRAM:
         return ExternalCommand(line)
     match words:
@@ -93,6 +102,6 @@ def _parse_action(line: str) -> Action:
         case ["replace", *members, "--zone", zone]:
             return Replace(tuple(members), zone=zone)
         case ["replace", *arguments]:
-            names = (word for word in arguments if "=" not in word and word != "--all")
-            return Replace(tuple(names), tuple(word for word in arguments if "=" in word))
+            pairs, names = split_words(word for word in arguments if word != "--all")
+            return Replace(tuple(names), tuple(format_assignments(pairs)))
     return Subcommand(tuple(words))

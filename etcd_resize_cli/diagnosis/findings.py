@@ -8,6 +8,7 @@ from enum import IntEnum, auto
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.model.text import escape_text
 from etcd_resize_cli.diagnosis.actions import Action, format_actions, parse_actions
 
 
@@ -51,7 +52,7 @@ class Finding:
         return format_actions(self.actions)
 
     def __str__(self) -> str:
-        return ": ".join(filter(None, (self.text, self.remedy)))
+        return escape_text(": ".join(filter(None, (self.text, self.remedy))))
 
 
 def choose_next_command(findings: Iterable[Finding], options: str = "") -> str:

@@ -17,11 +17,12 @@ from etcd_resize.aws import paginate
 from etcd_resize.model import log_keys
 from etcd_resize.model.log_keys import StoredLog
 from etcd_resize.model.maintenance_operations import LogUploads, UploadMemberLogs
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.formatting import escape_control_characters
+from etcd_resize_cli.streams import escape_output
 
 MEMBER_LOGS_OUTPUT = "MemberLogs"
 """The output that only those stacks have whose functions can fetch the logs of members."""
@@ -53,10 +54,11 @@ def print_member_log(account: Account, stack: Stack, member: str, hours: float) 
             _print_log(f"{member} on {upload['Instance']}", lines, cutoff)
     if saved_logs:
         print(
-            f"etcd-resize logs {member} --saved prints the whole logs of earlier instances.", file=sys.stderr
+            f"etcd-resize logs {format_command(member)} --saved prints the whole logs of earlier instances.",
+            file=sys.stderr,
         )
     if errors := [upload["Error"] for upload in uploads if "Error" in upload]:
-        raise CommandError("\n".join(map(escape_control_characters, errors)))
+        raise CommandError("\n".join(errors))
     if not uploads:
         print(f"{member} is no longer a member.", file=sys.stderr)
 
@@ -135,7 +137,7 @@ def _print_log(title: str, lines: Sequence[str], since: datetime | None) -> None
     recent_lines = drop_lines_before(lines, since) if since else lines
     print(f"{title}:" if recent_lines else f"{title}: nothing was logged in this period.", file=sys.stderr)
     for line in recent_lines:
-        print(escape_control_characters(line))
+        print(escape_output(line))
     sys.stdout.flush()  # Keep the titles and the lines in order if both streams go to the same file.
 
 

@@ -8,6 +8,7 @@ from etcd_resize.planning.health.assessment import AssessedMember, Role, join_na
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart, Subcommand
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -75,7 +76,7 @@ def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterat
         yield f"the stack has no member {', '.join(sorted(unknown))}"
     if report.select_problems("downgrade"):
         yield "a downgrade is enabled"
-    changed = dict(word.split("=", 1) for word in action.parameters)
+    changed = dict(split_words(action.parameters)[0])
     if report.select_problems("no-space") and (
         quota := {**situation.parameters, **changed}.get("QuotaBackendBytes")
     ):

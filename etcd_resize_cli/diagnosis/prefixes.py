@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 
 from etcd_resize.model.maintenance_operations import ReportPrefixUsage
+from etcd_resize.model.text import escape_text
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.errors import CommandError
@@ -47,7 +48,7 @@ def format_prefix_table(
     rows = [("prefix", "keys", "revisions", "size", "growth")]
     rows += [
         (
-            prefix or "(without /)",
+            escape_text(prefix) or "(without /)",
             f"{keys:,}",
             f"{revisions:,}",
             f"{size / MIB:,.1f} MiB",

@@ -15,6 +15,7 @@ from etcd_resize.model.report import (
     HealthReport,
     ReportedMember,
 )
+from etcd_resize.model.text import format_command, format_name
 from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
@@ -77,7 +78,7 @@ def format_member_table(report: HealthReport, instances: Collection[MemberInstan
         name = member.name or (instance.member if instance else member.id)
         rows.append(
             (
-                name,
+                format_name(name),
                 *_format_member_cells(member),
                 instance.zone if instance else "",
                 member.address,
@@ -194,7 +195,9 @@ def find_reason_final_snapshot_would_fail(report: HealthReport, stopped: Sequenc
     if report.recovering:
         return "a repair or a restore has not finished. Run etcd-resize repair"
     if stopped and report.state == UNAVAILABLE:
-        return f"stopped instances may have the newest data. Run etcd-resize restart {' '.join(stopped)}"
+        return (
+            f"stopped instances may have the newest data. Run etcd-resize restart {format_command(*stopped)}"
+        )
     return find_login_problem(report)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.text import format_name
 from etcd_resize_cli.repair import patroni_steps
 from etcd_resize_cli.repair.patroni_steps import PATRONI_PAGE, SAFE_ORDER_PAGE
 
@@ -69,7 +70,9 @@ def describe_remaining_client_steps(
 def format_names(names: Sequence[str]) -> str:
     """Join the first names with commas, and say how many more there are."""
     remaining = len(names) - MAX_NAMES_SHOWN
-    return ", ".join(names[:MAX_NAMES_SHOWN]) + (f" and {remaining:,} more" if remaining > 0 else "")
+    return ", ".join(map(format_name, names[:MAX_NAMES_SHOWN])) + (
+        f" and {remaining:,} more" if remaining > 0 else ""
+    )
 
 
 def _find_unpaused_prefixes(summary: LeaseSummary | None) -> list[str]:

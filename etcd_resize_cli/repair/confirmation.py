@@ -16,6 +16,7 @@ from etcd_resize.model.recovery_preview import (
     RecoveryPreview,
     RecoverySource,
 )
+from etcd_resize.model.text import format_name
 from etcd_resize_cli.repair.client_advice import MAX_NAMES_SHOWN
 
 WATCHERS_NOTICE = "etcd tells clients that watch keys to read them again."
@@ -55,7 +56,8 @@ def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
     if lease_summary.prefixes:
         yield f"  {'revoked':>9}  {'stay':>9}  prefix"
         for prefix_counts in lease_summary.prefixes[:MAX_NAMES_SHOWN]:
-            yield f"  {prefix_counts.revoked:>9,}  {prefix_counts.kept:>9,}  {prefix_counts.prefix or '(without /)'}"
+            prefix = format_name(prefix_counts.prefix) or "(without /)"
+            yield f"  {prefix_counts.revoked:>9,}  {prefix_counts.kept:>9,}  {prefix}"
         if remaining := lease_summary.prefixes[MAX_NAMES_SHOWN:]:
             revoked, kept = (
                 sum(prefix_counts.revoked for prefix_counts in remaining),

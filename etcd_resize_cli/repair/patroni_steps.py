@@ -10,13 +10,17 @@ writes a checkpoint, so only the output from before the stop tells which primary
 
 from __future__ import annotations
 
-import shlex
+import re
 from collections.abc import Iterator, Sequence
+
+from etcd_resize.model.text import format_command, format_name, protect_operand
 
 PATRONI_PAGE = "docs/incidents/patroni-recovery.md"
 SAFE_ORDER_PAGE = "docs/incidents/safe-order.md"
 EVIDENCE_PAGE = "docs/incidents/patroni-recovery.md#missing-or-conflicting-evidence"
 _CLUSTER_PLACEHOLDER = "<cluster>"
+_ESCAPE_PATTERN = re.compile(r"\\[nrtuUx]")
+"""The start of an escape. The functions send prefixes only in their escaped form, which cannot be reversed."""
 _CITUS_PREFIX_PARTS = 3
 """The prefix of a Citus group consists of at least a namespace, a scope and the group's number."""
 
@@ -110,12 +114,17 @@ def _insert_clusters(prefixes: Sequence[str], *texts: str) -> Iterator[str]:
 
     Several clusters keep the placeholder, so that no step can be read as a command for all of them at once.
     """
+    for prefix in filter(_ESCAPE_PATTERN.search, prefixes):
+        yield (
+            f"  {format_name(prefix)} may have unprintable characters, which are shown as escapes. In the commands,"
+            " give the scope as that cluster's configuration file has it."
+        )
     if len(prefixes) == 1:
         arguments = _format_cluster_arguments(prefixes[0])
         yield from (line.replace(_CLUSTER_PLACEHOLDER, arguments) for line in _split_lines(*texts))
         return
     for prefix in prefixes:
-        yield f"  For {prefix}, replace {_CLUSTER_PLACEHOLDER} with: {_format_cluster_arguments(prefix)}"
+        yield f"  For {format_name(prefix)}, replace {_CLUSTER_PLACEHOLDER} with: {_format_cluster_arguments(prefix)}"
     yield from _split_lines(*texts)
 
 
@@ -124,5 +133,4 @@ def _format_cluster_arguments(prefix: str) -> str:
     parts = prefix.strip("/").split("/")
     is_citus = len(parts) >= _CITUS_PREFIX_PARTS and parts[-1].isdecimal()
     options = ["--group", parts.pop()] if is_citus else []
-    scope = parts[-1]
-    return shlex.join([*options, *(["--"] if scope.startswith("-") else []), scope])
+    return format_command(*options, *protect_operand(parts[-1]))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -21,9 +20,10 @@ from etcd_resize.model.records import (
     PARAMETERS_FILE,
     SNAPSHOTS_PREFIX,
 )
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.hcl import MANAGED_BY_PARAMETER
 from etcd_resize_cli.errors import CommandError
 
@@ -80,9 +80,7 @@ def find_snapshot_and_build_new_stack_parameters(
         )
     except ClientError as error:
         raise CommandError(f"cannot read the bucket {bucket}: {format_aws_error(error)}") from error
-    requested = {
-        assignment.partition("=")[0].strip(): assignment.partition("=")[2] for assignment in assignments
-    }
+    requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
     cluster = lost_parameters.get("ClusterName", "")
     if cluster and requested.get("ClusterName", cluster) != cluster:
         raise CommandError(
@@ -115,11 +113,12 @@ def validate_snapshot_location(location: str) -> None:
     The scheme ``s3://`` is optional. The path of a local file is refused even if it looks like ``bucket/key``,
     because a bucket of that name may belong to another account.
     """
-    if os.path.isfile(location):  # noqa: PTH113 - Path.is_file raises an error for a long S3 key.
+    path = location if os.path.lexists(location) else os.path.expanduser(location)  # noqa: PTH111
+    if os.path.isfile(path):  # noqa: PTH113 - Path.is_file raises an error for a long S3 key.
         raise CommandError(
             f"{location} is a local file, but the snapshot must be in S3. Upload it to one of your buckets in the"
             " stack's region, and restore it from there:\n"
-            f"  aws s3 cp {shlex.quote(location)} s3://YOUR_BUCKET/snapshot.db"
+            f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db"
         )
     if not BUCKET_NAME_PATTERN.fullmatch(location.removeprefix("s3://").partition("/")[0]):
         raise CommandError(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import math
 import os.path
 import re
 import tomllib
@@ -61,9 +62,12 @@ class Environment:
         return f"{key} in [{self.name}.{self._find_section(key)}.parameters] of {self.file}"
 
     def format_overrides_line(self, parameters: Mapping[str, str]) -> str:
-        """Return the line that sets these parameters in the file. A JSON list is valid in TOML and in YAML."""
-        items = json.dumps(values.format_overrides(parameters), ensure_ascii=False)
-        return f"{self.indentation}{OVERRIDES_KEY}{' =' if self.file.suffix == '.toml' else ':'} {items}"
+        """Return the line that sets these parameters in the file."""
+        items = values.format_overrides(parameters)
+        if self.file.suffix == ".toml":  # A JSON list of strings is valid TOML.
+            return f"{self.indentation}{OVERRIDES_KEY} = {json.dumps(items, ensure_ascii=False)}"
+        sequence = yaml.safe_dump(items, default_flow_style=True, default_style='"', width=math.inf)
+        return f"{self.indentation}{OVERRIDES_KEY}: {sequence.rstrip()}"
 
     def _find_section(self, key: str) -> str:
         return next((name for name in reversed(SECTIONS) if key in self.sections[name]), SECTIONS[-1])

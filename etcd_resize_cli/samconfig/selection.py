@@ -7,10 +7,10 @@ current folder can cause a note, but never an error.
 from __future__ import annotations
 
 import os
-import shlex
 from argparse import Namespace
 from pathlib import Path
 
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig.files import (
     DEFAULT_ENVIRONMENT,
@@ -121,7 +121,7 @@ def _describe_choice(environment: Environment) -> str:
     """Return an environment's stack, and the option that selects it."""
     stack, region, profile = map(environment.get_text, KEYS_BY_OPTION.values())
     place = (f" in {region}" if region else "") + (f" with the profile {profile}" if profile else "")
-    return f"{stack}{place} (--config-env {shlex.quote(str(environment.name))})"
+    return f"{stack}{place} (--config-env {format_command(str(environment.name))})"
 
 
 def _describe_ignored_region_variable(arguments: Namespace) -> str:

@@ -11,7 +11,6 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import get_cluster_stack
 from etcd_resize_cli.diagnosis import member_logs
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.formatting import escape_control_characters
 
 FUNCTION_DESCRIPTIONS = {
     "provider": "changes the cluster",
@@ -62,7 +61,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         member_logs.print_member_log(account, stack, source, arguments.hours)
     else:
         for line in function_logs.read_log_lines(account, stack, source, arguments.hours):
-            print(escape_control_characters(line))
+            print(line)
     return 0
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from pathlib import Path
 
 from etcd_resize.model.recovery_preview import LEASE_POLICIES
+from etcd_resize_cli.subcommands.parsers import parse_path
 
 
 def add_parameter_arguments(command: argparse.ArgumentParser, example: str) -> None:
@@ -52,7 +52,7 @@ def add_credential_store_options(action: argparse.ArgumentParser, secret_help: s
     group = action.add_mutually_exclusive_group()
     group.add_argument(
         "--folder",
-        type=Path,
+        type=parse_path,
         help="the folder for the certificate files (default: under ~/.config/etcd-resize)",
     )
     group.add_argument("--secret", default="", help=secret_help)

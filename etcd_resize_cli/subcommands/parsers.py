@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from collections.abc import Callable
 from difflib import get_close_matches
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any, NoReturn
 
 SHORTEST_CONFIG_ABBREVIATION = "--con"
@@ -63,6 +65,15 @@ def load_subcommand(module_name: str) -> Any:
     return import_module(f"etcd_resize_cli.subcommands.{module_name}")
 
 
+def parse_path(text: str) -> Path:
+    """Parse a path, and expand a leading ``~``, which a shell leaves alone in quotes and in ``--folder=~/certs``.
+
+    A path that exists as it is written is not expanded, because an application may already read its files there.
+    """
+    # Unlike the methods of Path, these functions raise no error for an unknown user or an unreadable folder.
+    return Path(text if os.path.lexists(text) else os.path.expanduser(text))  # noqa: PTH111
+
+
 def build_global_options_parser() -> argparse.ArgumentParser:
     """Build the parent parser with the options that are accepted before and after a subcommand."""
     common = SuggestingParser(add_help=False, argument_default=argparse.SUPPRESS)
@@ -76,6 +87,7 @@ def build_global_options_parser() -> argparse.ArgumentParser:
     )
     common.add_argument(
         "--config-file",
+        type=parse_path,
         metavar="FILE",
         help="the samconfig file (default: that of the current folder); alone, it selects the environment default",
     )

@@ -10,6 +10,7 @@ from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.command_line import split_replace_arguments
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
     replacement,
@@ -38,8 +39,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Replace the named members, or all members, and optionally move them or change parameters in the same update."""
-    assignments = [word for word in arguments.words if "=" in word]
-    member_names = [word for word in arguments.words if "=" not in word]
+    assignments, member_names = split_replace_arguments(arguments)
     if bool(member_names) == arguments.all:
         raise CommandError("name the members to replace, like etcd-2, or type --all")
     stack, move = get_cluster_stack(account, name), None

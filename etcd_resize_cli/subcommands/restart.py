@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-from pathlib import Path
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
@@ -11,13 +10,17 @@ from etcd_resize_cli.cloud.stacks import (
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.restart.procedure import restart_members
+from etcd_resize_cli.subcommands.parsers import parse_path
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize restart``."""
     parser.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
     parser.add_argument(
-        "--user-data", type=Path, metavar="FILE", help="replace the UserData of the instances by this file"
+        "--user-data",
+        type=parse_path,
+        metavar="FILE",
+        help="replace the UserData of the instances by this file",
     )
 
 

@@ -92,6 +92,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
     snapshot_copies.validate_snapshot_location(requested["RestoreFrom"])
+    release_template.check_characters(requested)
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )

@@ -24,6 +24,7 @@ def upload_and_deploy(
     declared = release_template.get_parameter_types()
     requested = {**(configured or {}), **parameters.parse_assignments(assignments, declared)}
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
+    release_template.check_characters(requested)
     changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
 
     def upload_release() -> str:

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.report import HEALTHY
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import config_folder, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import StackFailure
@@ -77,9 +78,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         changed = release_template.list_non_default_parameters(
             get_cluster_stack(account, name).parameters, ()
         )
-        print(
-            json.dumps(dict(word.split("=", 1) for word in changed)) if arguments.json else "\n".join(changed)
-        )
+        print(json.dumps(dict(split_words(changed)[0])) if arguments.json else "\n".join(changed))
         return 0
     if arguments.by_prefix:
         prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)

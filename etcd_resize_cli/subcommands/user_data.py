@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
-from pathlib import Path
 
+from etcd_resize_cli.assignments import format_assignments, split_words
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands.parsers import parse_path
 
 PARAMETER_ASSIGNMENT_PATTERN = re.compile(r"[A-Z]\w+=")
 
@@ -25,9 +27,14 @@ def run(_: Account, __: str, arguments: argparse.Namespace) -> int:
 
     ``make user-data`` prints the same.
     """
-    file_names = [word for word in arguments.words if not PARAMETER_ASSIGNMENT_PATTERN.match(word)]
+    pairs, file_names = split_words(arguments.words, _is_file_name)
     if len(file_names) > 1:
         raise CommandError(f"name one file, and not {' and '.join(file_names)}")
-    assignments = [word for word in arguments.words if word not in file_names]
-    print(release_template.preview_user_data(Path(file_names[0]) if file_names else None, assignments))
+    file = parse_path(file_names[0]) if file_names else None
+    print(release_template.preview_user_data(file, format_assignments(pairs)))
     return 0
+
+
+def _is_file_name(word: str) -> bool:
+    """Return whether a word names an existing file. Such a name can contain ``=``, unless it looks like a parameter."""
+    return not PARAMETER_ASSIGNMENT_PATTERN.match(word) and os.path.lexists(parse_path(word))

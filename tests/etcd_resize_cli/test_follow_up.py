@@ -25,6 +25,7 @@ OPTIONS = f"--stack prod {AWS_OPTIONS}"
     [
         "check --stack and --region. To create it, run etcd-resize {options}deploy",
         "etcd-resize {options}why says why.\nThen run etcd-resize {options}role && etcd-resize {options}repair",
+        "the members' data isn't lost: run etcd-resize {options}repair, which uses the stack's and the clients' keys",
         "Run `aws {aws_options}ec2 create-default-subnet`",
         f"Next: etcd-resize {OPTIONS} repair",
         f"  etcd-resize deploy ClusterSize=1 {OPTIONS}\nor see etcd-resize {{options}}status",
@@ -60,6 +61,15 @@ def test_command_in_the_value_of_a_parameter_stays_as_it_is(printed_value: str) 
     assert completed == f"{printed_value}\nThen run etcd-resize {OPTIONS} status"
 
 
+@pytest.mark.parametrize(
+    "text", ["my etcd-resize logs.txt", "the members' aws s3 backups", "a 'b\" etcd-resize repair"]
+)
+def test_argument_of_the_user_stays_as_it_is(text: str) -> None:
+    arguments = Namespace(**vars(ARGUMENTS), words=[text])
+    completed = add_global_options(f"cannot use {text}: run etcd-resize logs", arguments, ["logs", "repair"])
+    assert completed == f"cannot use {text}: run etcd-resize {OPTIONS} logs"
+
+
 def test_another_stack_that_a_message_names_takes_precedence() -> None:
     advice = add_global_options("etcd-resize restore s3://a/b --stack prod-2", ARGUMENTS, ["restore"])
     arguments = build_parser().parse_args(advice.replace("'on call\\1'", "p").split()[1:])
@@ -70,7 +80,10 @@ def test_another_stack_that_a_message_names_takes_precedence() -> None:
     ("command_line", "is_data"),
     [
         *((line, False) for line in ("status", "why", "repair", "resize 3", "client revoke orders")),
-        *((line, True) for line in ("status --json", "logs", "connect", "restore s3://a/b --prefix /a")),
+        *(
+            (line, True)
+            for line in ("status --json", "logs", "user list", "connect", "restore s3://a/b --prefix /a")
+        ),
     ],
 )
 def test_messages_are_completed_and_data_stays_as_it_is(

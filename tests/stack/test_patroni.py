@@ -154,7 +154,8 @@ def test_patroni_and_patronictl_start_with_the_printed_settings_while_any_member
 ) -> None:
     stack.create(3)
     printed = stack.desk.run_commands(["etcd-resize client add orders"])
-    assert re.findall(r"hosts: .*", printed) == re.findall(r"hosts: .*", BY_NAME)
+    (hosts,) = re.findall(r"hosts: (.*)", printed)
+    assert yaml.safe_load(hosts) == yaml.safe_load(BY_NAME)["etcd3"]["hosts"]
     primaries = [
         stack.create_node(Primary, "a", version.replace(".", "-"), version)
         for version in tools.TESTED_PATRONI_VERSIONS

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,
@@ -245,7 +246,8 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
             "slow",
             f"requests to {join_names(slowness.unexplained)} take too long, and the cause is unknown. Every request"
             f" involves the leader {leader.name}, and nothing shows whether its volume is slow",
-            f"run etcd-resize status again in a minute, and look for slow fsyncs with etcd-resize logs {leader.name}",
+            f"run etcd-resize status again in a minute, and look for slow fsyncs with"
+            f" etcd-resize logs {format_command(leader.name)}",
             members=tuple(member.name for member in slowness.unexplained),
         )
 

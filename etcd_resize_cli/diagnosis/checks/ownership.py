@@ -8,7 +8,6 @@ therefore be trusted.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Collection, Iterable, Mapping
 
 from etcd_resize.errors import Problem
@@ -123,4 +122,4 @@ def _build_new_stack_command(situation: Situation) -> Subcommand:
     snapshot = situation.own_snapshot or "SNAPSHOT"
     # This option takes precedence over the user's --stack, which comes before the subcommand.
     words = ("restore", snapshot, *assignments, "--stack", f"{situation.name}-2")
-    return Subcommand(tuple(map(shlex.quote, words)))
+    return Subcommand(words)

@@ -15,6 +15,7 @@ from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstan
 from etcd_resize.model.report import (
     HealthReport,
 )
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
 from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure
@@ -174,7 +175,7 @@ def _describe_alternatives(observed: ZoneObservations, member: str, failed_zones
     zone = observed.layout and observed.layout.choose_refuge_zone(
         [member], {*failed_zones, observed.get_zone(member)}
     )
-    move = f", or run etcd-resize replace {member} --zone {zone}" if zone else ""
+    move = f", or run etcd-resize replace {format_command(member, '--zone', zone)}" if zone else ""
     return f"try again later, or add {_suggest_instance_type(observed.situation) or 'another InstanceType'}{move}"
 
 
@@ -182,7 +183,7 @@ def _suggest_move(
     observed: ZoneObservations, text: str, stranded: Sequence[str], down: Sequence[str]
 ) -> Problem:
     """Return the problem of the ``stranded`` members, with the command that brings them back elsewhere."""
-    failures, names = find_zone_failures(observed), " ".join(down)
+    failures, names = find_zone_failures(observed), format_command(*down)
     lacks_capacity = all(failures[observed.get_zone(member)].is_lack_of_capacity for member in stranded)
     other_type = _suggest_instance_type(observed.situation) if lacks_capacity else ""
     resize_command = f"etcd-resize replace {names} {other_type}" if other_type else ""
@@ -226,7 +227,7 @@ def format_move_command(
         return ""
     choices = {member: layout.list_candidate_subnets(member, zone) for member in stranded}
     if {*down} == {*stranded} or any(len(subnets) > 1 for subnets in choices.values()):
-        return f"etcd-resize replace {' '.join(down)} --zone {zone}"
+        return f"etcd-resize replace {format_command(*down, '--zone', zone)}"
     assignments = layout.format_assignments({member: subnets[0] for member, subnets in choices.items()})
     return " ".join(("etcd-resize replace", *down, *assignments))
 

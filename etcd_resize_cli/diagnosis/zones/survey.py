@@ -13,6 +13,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud import networks, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_instance_type
@@ -181,6 +182,6 @@ def explain_blocked_replacement(
     remedy = (
         f"Run {command}"
         if command
-        else f"Run etcd-resize replace {' '.join(names)} later, or with another InstanceType"
+        else f"Run etcd-resize replace {format_command(*names)} later, or with another InstanceType"
     )
     return f"{', '.join(stranded)} cannot be replaced in {zones} now. {remedy}"

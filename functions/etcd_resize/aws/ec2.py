@@ -33,6 +33,7 @@ from etcd_resize.model.instances import (
 )
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import is_nested_stack
+from etcd_resize.model.text import format_command
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
@@ -313,7 +314,7 @@ class Images:
         with translate_aws_errors(
             f"read the SSM parameter {parameter}, which is ImageId",
             "correct ImageId. A parameter of your own needs the tag etcd-resize=image",
-            f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {parameter}"
+            f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {format_command(parameter)}"
             " --tags Key=etcd-resize,Value=image",
         ):
             return str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"])

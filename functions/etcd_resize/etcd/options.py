@@ -22,6 +22,7 @@ from etcd_resize.instance.instance_files import (
 )
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.parsers import Parser, make_choice_parser, make_integer_parser, make_regex_parser
+from etcd_resize.model.text import QUOTE_CHARACTERS, describe_refused_character
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
 """Pairs of an option's name in ``SUPPORTED_OPTIONS`` and its value, sorted by name."""
@@ -126,7 +127,7 @@ def parse_etcd_options(value: object) -> Options:
     if not isinstance(value, str):
         raise ValueError("must be text like max-txn-ops=1024")  # noqa: TRY004 - Every parser raises ValueError.
     options: dict[str, str] = {}
-    for word in value.split():
+    for word in remove_option_punctuation(value).split():
         flag, _, text = word.partition("=")
         name = _resolve_option_name(flag)
         if name in options:
@@ -140,6 +141,20 @@ def parse_etcd_options(value: object) -> Options:
     return tuple(sorted(options.items()))
 
 
+def remove_option_punctuation(value: str) -> str:
+    """Remove the quotation marks around the values of options, and any comma or semicolon between two options.
+
+    Users copy both from a shell or a configuration file, but etcd would take them for a part of the value. A value
+    that consists of nothing else stays as it is, because stored settings must stay readable.
+    """
+    words = []
+    for word in value.split():
+        flag, equals, text = word.lstrip(f",;{QUOTE_CHARACTERS}").partition("=")
+        items = (item.strip(QUOTE_CHARACTERS) for item in text.rstrip(",;").split(","))
+        words.append(flag + equals + (",".join(items) or text))
+    return " ".join(filter(None, words))
+
+
 def _resolve_option_name(flag: str) -> str:
     """Return the name in ``SUPPORTED_OPTIONS`` for a flag or a variable. Raise ValueError if there is none."""
     name = get_etcd_flag_name(flag.lstrip("-"))
@@ -149,6 +164,8 @@ def _resolve_option_name(flag: str) -> str:
     for pattern, reason in _REASON_BY_REFUSED_PATTERN.items():
         if re.fullmatch(pattern, name):
             raise ValueError(f"sets {quote_value(name, 48)}, {reason}")
+    if character := describe_refused_character(flag, "[A-Z_-]"):
+        raise ValueError(f"has {character} in the name {quote_value(flag, 48)}: write name=value")
     similar_names = difflib.get_close_matches(name, [*SUPPORTED_OPTIONS, *_PARAMETER_BY_OPTION], n=1)
     advice = f"did you mean {similar_names[0]}?" if similar_names else "see docs/reference/etcd-options.md"
     raise ValueError(f"has the unknown option {quote_value(name, 48)}: {advice}")

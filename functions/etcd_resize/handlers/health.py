@@ -40,6 +40,7 @@ from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.records import SnapshotCheckResult
 from etcd_resize.model.report import HEALTHY
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.text import format_command, protect_operand
 
 
 def check_cluster_health(
@@ -113,9 +114,9 @@ def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
     """
     etcdctl, user = "etcdctl --user root user", stack.settings.user
     if problem.kind == "password":
-        return f"etcdctl --user admin user passwd {user}"
+        return f"etcdctl --user admin user passwd {format_command(*protect_operand(user))}"
     if user:
-        return f"{etcdctl} grant-role {user} root"
+        return f"{etcdctl} grant-role {format_command(*protect_operand(user))} root"
     create = f"{etcdctl} add etcd-resize --no-password; {etcdctl} grant-role etcd-resize root"
     return create if stack.settings.tls_settings else ""
 

@@ -10,6 +10,7 @@ from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.model import maintenance_operations as operations
 from etcd_resize.model.membership import User
+from etcd_resize.model.text import format_name
 from etcd_resize.planning import clients, users
 from etcd_resize.planning.users import CERTIFICATE_USER, RESCUE_USER
 
@@ -81,7 +82,7 @@ def add_user(context: MaintenanceContext, request: operations.AddUser) -> operat
     context.gateway.auth(*calls)
     return {
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
-        "Others": ", ".join(other_readers),
+        "Others": ", ".join(map(format_name, other_readers)),
     }
 
 

@@ -14,6 +14,7 @@ from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.model.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
+from etcd_resize.model.text import format_command
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.rules import Progress
 
@@ -104,7 +105,7 @@ class Defragmentation:
                     raise GaveUp(
                         f"{error.problem.text} (attempted {MAX_ATTEMPTS_PER_STEP} times)",
                         error.problem.remedy
-                        or f"look for the cause with etcd-resize logs {step.member.name}",
+                        or f"look for the cause with etcd-resize logs {format_command(step.member.name)}",
                     ) from error
                 self.context.stack.services.clock.sleep(RETRY_DELAY_SECONDS)
                 raise

@@ -14,6 +14,7 @@ from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Refused, Re
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.text import format_name
 
 PEER_PORT = 2380
 CLIENT_PORT = 2379
@@ -237,7 +238,7 @@ class Member:
     @property
     def label(self) -> str:
         """Return the member's name and ID for messages. A member without a name is shown by its peer URL."""
-        return f"{self.name or self.peer_urls[0]} ({format_hex_id(self.id)})"
+        return f"{format_name(self.name or self.peer_urls[0])} ({format_hex_id(self.id)})"
 
 
 _MEMBER_ID_PATTERN = re.compile(r" \([0-9a-f]{12,16}\)")

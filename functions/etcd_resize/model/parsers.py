@@ -10,6 +10,8 @@ import re
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from etcd_resize.model.text import describe_refused_character
+
 Parser: TypeAlias = Callable[[Any], Any]
 
 
@@ -27,7 +29,8 @@ def make_regex_parser(pattern: str, description: str) -> Parser:
 
     def parse_text(value: Any) -> str:
         if not isinstance(value, str) or not compiled.fullmatch(value):
-            raise ValueError(f"must be {description}")
+            character = describe_refused_character(value, pattern) if isinstance(value, str) else ""
+            raise ValueError(f"must be {description}" + (f", but it has {character}" if character else ""))
         return value
 
     return parse_text

@@ -6,7 +6,6 @@ This module does no I/O.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -15,7 +14,8 @@ from itertools import chain, count
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.planning.users import ROOT, UserAccount
+from etcd_resize.model.text import format_command
+from etcd_resize.planning.users import ROOT, UserAccount, describe_invalid_name
 
 CLIENT_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 """The valid client names. A name is also used as the name of a directory and of an etcd user."""
@@ -39,7 +39,7 @@ def check_new_client_name(
     """
     if not CLIENT_NAME_PATTERN.fullmatch(name):
         raise Refused(
-            f"the name {name!r} is not valid",
+            describe_invalid_name(name, CLIENT_NAME_PATTERN),
             "it must start with a letter or digit, and have up to 64 letters, digits, or any of . _ @ -, like orders",
         )
     if name in {*reserved_names, SHARED_CLIENT_NAME}:
@@ -88,7 +88,7 @@ def _format_client_add_command(previous: IssuedCertificate) -> str:
         words.append("--kubernetes")
     if previous.secret:
         words += ["--secret", previous.secret]
-    return shlex.join(words)
+    return format_command(*words)
 
 
 def add_certificate_and_prune_expired(

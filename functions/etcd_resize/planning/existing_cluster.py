@@ -5,7 +5,6 @@ This module does no I/O.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -14,6 +13,7 @@ from etcd_resize.etcd.options import format_etcd_options
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.membership import Member, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import compute_min_volume_gib
@@ -86,7 +86,7 @@ def find_v2_client_obstacle(clients: Iterable[PortProbe], options: Mapping[str, 
         "client",
         f"clients have used the v2 API of {urls[0]} since its start, and would fail on new members, which do not"
         " serve that API",
-        f"set {shlex.quote(f'EtcdOptions={value}')}",
+        f"set {format_command(f'EtcdOptions={value}')}",
     )
 
 

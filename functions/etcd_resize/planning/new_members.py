@@ -7,7 +7,6 @@ replaced. This module does no I/O.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -15,6 +14,7 @@ from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import Options, format_etcd_options
 from etcd_resize.model.records import ManagedMember
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.rules import compute_min_volume_gib, find_quota_error
 
 VERSION_PARAMETERS = ("EtcdRelease", "EtcdImage", "EtcdVersion")
@@ -74,7 +74,7 @@ class JoinObstacle:
         remedy = ", or ".join(filter(None, (f"set {assignments}", self.alternative)))
         words = self.subcommand or ("deploy", *map("=".join, self.correction.items()))
         text = f"a new member could not join, because {self.text}"
-        return Problem("join", text, remedy, shlex.join(("etcd-resize", *words)))
+        return Problem("join", text, remedy, format_command("etcd-resize", *words))
 
 
 def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[JoinObstacle]:

@@ -15,6 +15,14 @@ from typing import Any, TypeAlias
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.key_values import encode_key
+from etcd_resize.model.text import (
+    QUOTE_CHARACTERS,
+    describe_character,
+    describe_refused_character,
+    format_command,
+    format_name,
+    protect_operand,
+)
 
 AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
 
@@ -85,20 +93,22 @@ def _parse_key_range(permission: Mapping[str, str]) -> tuple[bytes, bytes]:
 
 
 def _format_key_range(start: bytes, end: bytes) -> str:
+    text = format_name(start)
     if end == END_OF_KEYSPACE:
-        return "all keys" if start <= b"\0" else f"all keys from {start.decode(errors='replace')}"
-    text = start.decode(errors="replace")
-    return (
-        text
-        if end in {_compute_prefix_end(start), start + b"\0"}
-        else f"{text} to {end.decode(errors='replace')}"
-    )
+        return "all keys" if start <= b"\0" else f"all keys from {text}"
+    return text if end in {_compute_prefix_end(start), start + b"\0"} else f"{text} to {format_name(end)}"
 
 
 def _compute_prefix_end(prefix: bytes) -> bytes:
     """Return the first key that sorts after all keys that start with ``prefix``."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else END_OF_KEYSPACE
+
+
+def describe_invalid_name(name: str, pattern: re.Pattern[str]) -> str:
+    """Say that the name of a user or a client does not match its pattern, and name the character that is the cause."""
+    character = describe_refused_character(name, pattern.pattern)
+    return f"the name {name!r} is not valid" + (f", because it has {character}" if character else "")
 
 
 def plan_add_user(
@@ -120,15 +130,14 @@ def plan_add_user(
     """
     if not USER_NAME_PATTERN.fullmatch(name):
         raise Refused(
-            f"the name {name!r} is not valid",
+            describe_invalid_name(name, USER_NAME_PATTERN),
             "it must be up to 64 letters, digits, or any of . _ @ -, like orders",
         )
     if name in reserved_names:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
     if any(account.name == name for account in existing):
-        raise Refused(
-            f"the user {name} exists", f"choose another name, or run etcd-resize user remove {name} first"
-        )
+        command = format_command("etcd-resize", "user", "remove", *protect_operand(name))
+        raise Refused(f"the user {name} exists", f"choose another name, or run {command} first")
     add_call: AuthCall = ("UserAdd", {"name": name, "password": password})
     if prefix is None:
         return [add_call, ("UserGrantRole", {"user": name, "role": ROOT})], []
@@ -148,22 +157,36 @@ def plan_add_user(
     ], other_readers
 
 
+def _check_prefix_syntax(prefix: str) -> None:
+    """Raise Refused unless the prefix is printable ASCII text without spaces that ends with a slash."""
+    if not prefix:
+        raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
+    if character := describe_refused_character(prefix, KEY_PREFIX_PATTERN.pattern):
+        raise Refused(
+            f"the prefix {prefix!r} is not valid, because it has {character}",
+            "it must be a path without spaces, in printable ASCII, like /service/orders/",
+        )
+    # Such a character was hardly meant as a part of the keys, so appending a slash would grant the wrong ones.
+    if stray := re.search(rf"^[{QUOTE_CHARACTERS}`<]|[^\w/-]$", prefix):
+        position = "begins" if stray.start() == 0 else "ends"
+        raise Refused(
+            f"the prefix {prefix!r} {position} with {describe_character(stray[0])}, which would be a part of the keys",
+            "give only the path, and end it with a slash, like /service/orders/",
+        )
+    if not prefix.endswith("/"):
+        shown = format_name(prefix)
+        raise Refused(
+            f"the prefix {shown} would also match the keys of {shown}2",
+            f"end it with a slash, like {format_command(f'{prefix}/')}",
+        )
+
+
 def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[UserAccount]) -> list[str]:
     """Validate a new user's key prefix, and return the existing users that can read keys under that prefix.
 
     Raise Refused if the prefix is invalid, or if it contains a whole key range of another user.
     """
-    if not prefix:
-        raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
-    if not prefix.endswith("/"):
-        raise Refused(
-            f"the prefix {prefix} would also match the keys of {prefix}2",
-            f"end it with a slash, like {prefix}/",
-        )
-    if not KEY_PREFIX_PATTERN.fullmatch(prefix):
-        raise Refused(
-            f"the prefix {prefix!r} is not valid", "it must be a path without spaces, like /service/orders/"
-        )
+    _check_prefix_syntax(prefix)
     prefix_start, prefix_end = prefix.encode(), _compute_prefix_end(prefix.encode())
     functions_account = UserAccount(
         "the functions", (), ((RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),)
@@ -176,7 +199,8 @@ def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[Us
     ]
     if contained_users := sorted({name for name, is_contained in overlapping if is_contained}):
         raise Refused(
-            f"the prefix {prefix} contains keys of {', '.join(contained_users)}", "choose another one"
+            f"the prefix {prefix} contains keys of {', '.join(contained_users)}",
+            "choose another one",
         )
     return sorted({name for name, _ in overlapping})
 
@@ -217,7 +241,7 @@ def get_prefix_and_remaining_range(key: str, end: str) -> tuple[str, tuple[str, 
     skipped, next_key = (
         (prefix, _compute_prefix_end(prefix)) if has_two_levels else (decoded_key, decoded_key + b"\0")
     )
-    return skipped.decode(errors="replace"), (encode_key(next_key), end)
+    return skipped.decode(errors="backslashreplace"), (encode_key(next_key), end)
 
 
 def plan_remove_user(
@@ -347,5 +371,6 @@ def find_restored_cluster_login_error(admins: Collection[str], user: str, *, tls
         return None
     reason = f"its user {user} does not have the role root" if user else "it has authentication enabled"
     return Refused(
-        reason, f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
+        reason,
+        f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(map(format_name, admins))})",
     )

@@ -14,6 +14,7 @@ from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
 from etcd_resize.model.instance_status import READY
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,
@@ -163,7 +164,9 @@ def check_stack_owns_cluster(stack: Stack) -> None:
     if stack.settings.endpoints:
         tls = stack.settings.tls_settings
         same_ca = (
-            f", and ExistingTlsBucketKey={tls.adopted_ca_location}" if tls and tls.adopted_ca_location else ""
+            f", and ExistingTlsBucketKey={format_command(tls.adopted_ca_location)}"
+            if tls and tls.adopted_ca_location
+            else ""
         )
         raise Refused(
             "the stack has ExistingEndpoints, so it does not own the cluster",

@@ -51,6 +51,6 @@ def test_all_parameter_errors_are_reported_with_suggestions() -> None:
         "there is no parameter ClusterSice: do you mean ClusterSize?",
         "there is no parameter vpcid: do you mean VpcId?",
         "there is no parameter Colour",
-        "'VpcId' has no value: type NAME=VALUE, like ClusterSize=3",
         "ClusterSize is there twice",
+        "'VpcId' has no value: type NAME=VALUE, like ClusterSize=3",
     ]

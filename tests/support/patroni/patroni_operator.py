@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from time import monotonic, strptime
 from typing import TypeVar
 
+from etcd_resize.model.text import format_name
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.patroni.servers import Node
 
@@ -64,11 +65,11 @@ def read_steps(printed: str, prefix: str) -> dict[str, str]:
     (procedure,) = (
         match
         for match in _PROCEDURE_PATTERN.finditer(f"{printed}\n")
-        if prefix in match["prefixes"].split(", ")
+        if format_name(prefix) in match["prefixes"].split(", ")
     )
     body = _ARGUMENTS_PATTERN.sub("", procedure["body"])
     if arguments := dict(_ARGUMENTS_PATTERN.findall(procedure["body"])):
-        body = body.replace("<cluster>", arguments[prefix])
+        body = body.replace("<cluster>", arguments[format_name(prefix)])
     definitions, *parts = _STEP_PATTERN.split(body)
     return {"": definitions, **dict(zip(parts[::2], parts[1::2], strict=True))}
 

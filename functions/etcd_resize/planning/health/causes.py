@@ -13,6 +13,7 @@ from etcd_resize.errors import Problem, shorten_message
 from etcd_resize.model.instance_status import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
 from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.text import escape_text, format_command
 from etcd_resize.planning.health.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,
@@ -134,7 +135,8 @@ def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
         return Problem("permissions", text, "a restart of the instance corrects them, and keeps the data")
     if error:
         remedy = (
-            f"etcd-resize logs {member.name} shows more. If an option in EtcdOptions or BaseUserData is the reason,"
+            f"etcd-resize logs {format_command(member.name)} shows more."
+            " If an option in EtcdOptions or BaseUserData is the reason,"
             " correct it"
         )
         return Problem("crash", f"etcd has exited with {error}", remedy)
@@ -224,7 +226,7 @@ def find_partition(links: PeerLinks | None) -> Problem | None:
 
 
 def _suggest_log(member: MemberEvidence) -> str:
-    return f"etcd-resize logs {member.name} shows what etcd has logged"
+    return f"etcd-resize logs {format_command(member.name)} shows what etcd has logged"
 
 
 def _quote(message: str) -> str:
@@ -233,5 +235,5 @@ def _quote(message: str) -> str:
 
 
 def _make_printable(message: str) -> str:
-    """Shorten a message from an instance, and replace its control characters with spaces."""
-    return shorten_message("".join(character if character.isprintable() else " " for character in message))
+    """Shorten a message from an instance, and escape its control characters."""
+    return escape_text(shorten_message(message))

@@ -14,6 +14,7 @@ from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.report import MemberFigures
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.load import RESERVED_FILES, is_running_out_of_files, is_starved
 from etcd_resize.planning.health.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
@@ -140,7 +141,7 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
             "disk",
             f"a disk is filling up, and etcd stops when it is full. {figures}",
             f"a replacement gets an empty volume, and VolumeSize makes it larger ({DISK_HELP})",
-            f"etcd-resize replace {' '.join(low)}",
+            f"etcd-resize replace {format_command(*low)}",
         )
     for member in members:
         if member.history and is_flapping(member.history, now):
@@ -148,8 +149,8 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
                 "flapping",
                 f"{member.name} keeps coming and going. It has dropped out of the cluster at least"
                 f" {len(member.history.dropouts)} times in the last {DROPOUT_WINDOW_SECONDS / 60:.0f} minutes",
-                f"etcd-resize logs {member.name} shows whether etcd restarts or loses its connections."
-                f" etcd-resize replace {member.name} moves it to a new instance",
+                f"etcd-resize logs {format_command(member.name)} shows whether etcd restarts or loses its connections."
+                f" etcd-resize replace {format_command(member.name)} moves it to a new instance",
                 member=member.member_id,
             )
     for member in serving:
@@ -161,7 +162,7 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
     name, member_id = member.name, member.member_id
     if member.status.disk_read_only:
         text = f"the disk of {name} is read-only, so etcd will stop"
-        yield Problem("read-only", text, "", f"etcd-resize replace {name}", member_id)
+        yield Problem("read-only", text, "", f"etcd-resize replace {format_command(name)}", member_id)
     if kills := member.status.memory_kills:
         text = f"{name} runs again, but {describe_memory_kills(kills)}"
         yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)

@@ -11,6 +11,7 @@ from etcd_resize.model.recovery_preview import (
     MAX_LOCK_TTL_SECONDS,
     PrefixLeaseCount,
 )
+from etcd_resize.model.text import escape_text
 from etcd_resize.planning.users import get_key_prefix
 
 MAX_NAME_BYTES = 200
@@ -47,5 +48,4 @@ def format_printable(name: bytes) -> str:
 
     Keys are arbitrary bytes, so control characters are escaped before they can reach a terminal.
     """
-    text = name[:MAX_NAME_BYTES].decode(errors="backslashreplace")
-    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+    return escape_text(name[:MAX_NAME_BYTES])

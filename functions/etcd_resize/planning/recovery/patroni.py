@@ -16,6 +16,7 @@ from typing import Any
 from etcd_resize.errors import Problem
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.text import format_name
 
 MARKER_KEY_NAMES = "initialize", "config"
 """Every Patroni cluster has both of these keys under its prefix, without a lease."""
@@ -106,7 +107,7 @@ def find_pause_warnings(prefixes: Sequence[str] | None) -> Iterator[Problem]:
     """Yield a warning if any Patroni clusters are known to be still paused by a recovery."""
     if not prefixes:
         return
-    names = ", ".join(prefixes[:MAX_NAMES_IN_WARNING])
+    names = ", ".join(map(format_name, prefixes[:MAX_NAMES_IN_WARNING]))
     if unnamed := prefixes[MAX_NAMES_IN_WARNING:]:
         names += f" and {len(unnamed):,} more"
     yield Problem(

@@ -11,6 +11,7 @@ from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
 from etcd_resize.model.key_values import GuardedWrite, LiveKey
 from etcd_resize.model.membership import NOSPACE_ALARM, ClusterView
 from etcd_resize.model.prefix_restore import Batch, KeyCategory, KeyTally
+from etcd_resize.model.text import format_name
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
 from etcd_resize.planning.rules import refuse_if_corrupt, wait_if_no_quorum
@@ -47,7 +48,7 @@ def check_snapshot_has_keys(keys: Collection[bytes], prefix: bytes, source: str)
     """Raise Refused unless ``keys``, which the snapshot ``source`` has under the prefix, include a key of a client."""
     if not keys:
         raise Refused(
-            f"{source} has no keys under {format_key(prefix)}",
+            f"{source} has no keys under {format_name(format_key(prefix))}",
             "check the prefix, or choose a snapshot from before the keys were deleted",
         )
     if all(key.startswith(_RESERVED_PREFIX) for key in keys):

@@ -28,6 +28,7 @@ from etcd_resize.model.records import (
     StoredSettings,
     parse_stack_name,
 )
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.rules import (
     RESTORE_FROM_OFF,
     find_restore_uri_of_failed_stack,
@@ -224,5 +225,5 @@ def _check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str)
     if snapshot:
         raise Refused(
             f"the last stack {name} failed before it had restored its snapshot",
-            f"set RestoreFrom={snapshot}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
+            f"set RestoreFrom={format_command(snapshot)}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
         )

@@ -1,0 +1,42 @@
+"""Filter what the command writes to standard output and standard error."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from typing import Any, TextIO
+
+from etcd_resize.model.text import escape_text
+
+
+class FilteredStream:
+    """A text stream that changes each written text, and otherwise behaves like the stream that it wraps."""
+
+    def __init__(self, stream: TextIO, rewrite: Callable[[str], str]) -> None:
+        self.stream, self.rewrite = stream, rewrite
+
+    def write(self, text: str) -> int:
+        """Write the changed text, and report the original one as written."""
+        self.stream.write(self.rewrite(text))
+        return len(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.stream, name)
+
+
+@contextmanager
+def filter_output(rewrite: Callable[[str], str], *, includes_stdout: bool = True) -> Iterator[None]:
+    """Pass each text through ``rewrite`` before it is written, during the ``with`` block."""
+    stdout: Any = FilteredStream(sys.stdout, rewrite) if includes_stdout else sys.stdout
+    stderr: Any = FilteredStream(sys.stderr, rewrite)
+    with redirect_stdout(stdout), redirect_stderr(stderr):
+        yield
+
+
+def escape_output(text: str) -> str:
+    """Escape all unprintable characters except line feeds and tabs.
+
+    Almost any message can contain text from etcd or from an instance, so this applies to the output as a whole.
+    """
+    return escape_text(text, keep="\n\t")

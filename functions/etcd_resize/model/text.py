@@ -1,0 +1,76 @@
+"""Keep text from users and from etcd intact on its way to a terminal or a shell. This module does no I/O."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import unicodedata
+from itertools import groupby
+
+QUOTE_CHARACTERS = "\"'\u201c\u201d\u201e\u2018\u2019"
+"""The quotation marks that users may accidentally copy along with a value."""
+_REGEX_TOKEN_PATTERN = re.compile(r"\{[0-9,]+\}|\(\?:|[()|*+?]|(\[(?:\\.|[^]\\])+]|\\.|.)")
+"""Matches one token of a regular expression, and captures it if it stands for a character of the text."""
+
+
+def escape_text(text: str | bytes, *, keep: str = "") -> str:
+    r"""Replace each unprintable character with a visible escape, such as ``\x1b``, unless it is in ``keep``.
+
+    That covers the control characters that a terminal interprets, the bidirectional controls that reorder text,
+    invisible characters, and bytes that are not UTF-8. Escaping the result again does not change it.
+    """
+    if isinstance(text, bytes):
+        text = text.decode(errors="backslashreplace")
+    if text.isprintable():
+        return text
+    return "".join(
+        character if character.isprintable() or character in keep else repr(character)[1:-1]
+        for character in text
+    )
+
+
+def format_name(name: str | bytes) -> str:
+    """Escape a key or a name from etcd for a sentence, and quote it if it could pass for a part of that sentence."""
+    escaped = escape_text(name)
+    return shlex.quote(escaped) if re.search("[ '\"]", escaped) else escaped
+
+
+def format_command(*words: str) -> str:
+    """Quote and join the words of a command, or of a part of one, so that a POSIX shell reads exactly these words.
+
+    An unprintable character can neither be shown nor copied, so the command has the shell generate it. A line feed
+    stays as it is, because command substitution would drop it.
+    """
+    runs = groupby(shlex.join(words), lambda character: character.isprintable() or character == "\n")
+    return "".join("".join(run) if is_visible else _format_printf("".join(run)) for is_visible, run in runs)
+
+
+def _format_printf(text: str) -> str:
+    """Return the shell syntax that inserts ``text`` into a string in single quotes."""
+    octal_escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
+    return f"""'"$(printf '{octal_escapes}')"'"""
+
+
+def protect_operand(operand: str) -> tuple[str, ...]:
+    """Return the words that end a command with this operand, without the program mistaking it for an option."""
+    return ("--", operand) if operand.startswith("-") else (operand,)
+
+
+def describe_character(character: str) -> str:
+    """Name a character for an error message, so that the user can recognize it even if it is invisible."""
+    if character == " ":
+        return "a space"
+    if character.isascii():
+        return f"the character {character!r}"
+    name = f"U+{ord(character):04X} {unicodedata.name(character, '')}".rstrip()
+    return f"the non-ASCII character {character!r} ({name})"
+
+
+def describe_refused_character(text: str, pattern: str) -> str:
+    """Name the first character of ``text`` that the regular expression allows nowhere, or return an empty string.
+
+    Lowercase letters and digits are never named, because the text then has the wrong form as a whole.
+    """
+    allowed = "|".join(["[a-z0-9]", *filter(None, _REGEX_TOKEN_PATTERN.findall(pattern))])
+    refused = re.sub(allowed, "", text, flags=re.ASCII)
+    return describe_character(refused[0]) if refused else ""
