@@ -38,7 +38,7 @@ class StackFailure:
 
 def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
     """Return the failures of the most recent failed stack operation, oldest first, or an empty list."""
-    validation_failures = _find_validation_failures(cloudformation, stack)
+    validation_failures = find_validation_failures(cloudformation, stack)
     for started_at, operation_failures in iter_operation_start_times_and_failures(cloudformation, stack):
         if operation_failures:
             return (
@@ -118,17 +118,24 @@ def _collect_failures(
     return list(by_message.values())
 
 
-def _find_validation_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
+def find_validation_failures(cloudformation: Any, stack: str, change_set: str = "") -> list[StackFailure]:
     """Return the failures of the most recent operation that CloudFormation rejected before changing anything.
 
-    These failures do not appear in the stack's events.
+    With ``change_set``, return only the failures of that change set. These failures do not appear in the stack's
+    events. A validation that only warns is not a failure.
     """
+    query = {"StackName": stack, "Filters": {"FailedEvents": True}}
+    if change_set:
+        query["ChangeSetName"] = change_set
     try:
-        query = {"StackName": stack, "Filters": {"FailedEvents": True}}
         operations = cloudformation.describe_events(**query).get("OperationEvents", [])
     except ClientError:
         return []  # The user may lack permission for this call, and some regions do not support it.
-    refused = [operation for operation in operations if operation.get("ValidationStatusReason")]
+    refused = [
+        operation
+        for operation in operations
+        if operation.get("ValidationStatusReason") and operation.get("ValidationFailureMode") != "WARN"
+    ]
     return [
         StackFailure(
             refusal["Timestamp"],

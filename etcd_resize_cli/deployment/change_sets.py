@@ -18,6 +18,7 @@ from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import image_parameter, networks
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import (
     REVIEW_STATUS,
@@ -37,7 +38,11 @@ from etcd_resize_cli.deployment import (
     risks,
 )
 from etcd_resize_cli.deployment.drift import Drift
-from etcd_resize_cli.deployment.failure_report import describe_disabled_rollback, explain_last_failure
+from etcd_resize_cli.deployment.failure_report import (
+    describe_disabled_rollback,
+    explain_last_failure,
+    format_failures,
+)
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import announce_risks
 
@@ -263,12 +268,15 @@ class StackChanger:
                 )
         except WaiterError as error:
             reason = str(error.last_response.get("StatusReason", error))
+            is_unchanged = any(phrase in reason for phrase in NO_CHANGES_MESSAGES)
+            # The reasons of a failed validation can be read only while the change set exists.
+            failures = [] if is_unchanged else find_validation_failures(client, self.name, change_set["Id"])
             client.delete_change_set(ChangeSetName=change_set["Id"])
-            if stack and any(phrase in reason for phrase in NO_CHANGES_MESSAGES):
+            if stack and is_unchanged:
                 self.echo(f"{self.name} needs no update.")
                 self._set_termination_protection(stack)
                 return stack
-            raise CommandError(reason) from error
+            raise CommandError(format_failures(failures) or reason) from error
         before = stack.parameters if stack else {}
         drift = Drift.from_update(self.name, before, requested)
         for text in filter(None, (plan, *drift.describe_for_terraform(request))):

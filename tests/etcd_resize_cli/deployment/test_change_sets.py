@@ -187,6 +187,49 @@ def test_termination_protection_is_set_even_if_nothing_else_changes(
     assert calls == protected
 
 
+class CloudFormationWithFailedValidation(FakeCloudFormation):
+    """A CloudFormation whose change set fails an early validation. Only DescribeEvents has the reason."""
+
+    def __init__(self, *, may_describe_events: bool) -> None:
+        super().__init__("UPDATE_COMPLETE")
+        self.may_describe_events, self.has_change_set = may_describe_events, True
+
+    def get_waiter(self, _: str) -> Any:
+        reason = "The following hook(s)/validation failed: [AWS::EarlyValidation::ResourceExistenceCheck]."
+        return SimpleNamespace(wait=Mock(side_effect=WaiterError("", "", {"StatusReason": reason})))
+
+    def delete_change_set(self, **_: object) -> None:
+        self.has_change_set = False
+
+    def describe_events(self, **request: object) -> dict[str, Any]:
+        if not (
+            self.may_describe_events and self.has_change_set and request["ChangeSetName"] == "arn:change"
+        ):
+            raise ClientError({}, "DescribeEvents")
+        event = {"Timestamp": datetime.now(UTC), "LogicalResourceId": "ProviderLog"}
+        return {
+            "OperationEvents": [
+                {**event, "ValidationFailureMode": "WARN", "ValidationStatusReason": "It is not empty."},
+                {**event, "ValidationFailureMode": "FAIL", "ValidationStatusReason": "It already exists."},
+            ]
+        }
+
+
+@pytest.mark.parametrize(
+    ("may_describe_events", "message"),
+    [(True, r"^[-\d :]+ etcd ProviderLog\nIt already exists"), (False, "ResourceExistenceCheck")],
+)
+def test_reason_of_an_early_validation_is_read_before_the_change_set_is_deleted(
+    *, may_describe_events: bool, message: str
+) -> None:
+    cloud = CloudFormationWithFailedValidation(may_describe_events=may_describe_events)
+    with pytest.raises(CommandError, match=message):
+        StackChanger(cast("Account", cloud), "etcd", Console(quiet=True)).deploy(
+            upload, {}, DECLARED_PARAMETERS
+        )
+    assert not cloud.has_change_set
+
+
 @pytest.mark.parametrize(("others", "status"), [([], "DELETE_COMPLETE"), ([{}], "REVIEW_IN_PROGRESS")])
 def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
     others: list[dict[str, str]], status: str, monkeypatch: pytest.MonkeyPatch
