@@ -18,7 +18,7 @@ from unittest import mock
 import pytest
 from botocore import credentials
 
-from etcd_resize.aws import apis, find_instances
+from etcd_resize.aws import find_instances
 from etcd_resize_cli.deployment import quota
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -51,7 +51,6 @@ def run_trial(folder: Path, *options: str) -> int:
     """Run the trial in its own playground, and return its exit status."""
     paths = ["--directory", str(folder / "playground"), "--result", str(folder)]
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    apis._get_lambda_client.cache_clear()  # A cached client would call the playground of an earlier test.
     try:
         with mock.patch.dict(os.environ):
             return main(
@@ -66,7 +65,6 @@ def run_trial(folder: Path, *options: str) -> int:
                 ]
             )
     finally:
-        apis._get_lambda_client.cache_clear()
         for number, handler in handlers.items():
             signal.signal(number, handler)
 

@@ -46,10 +46,15 @@ _SERVER_ERROR_STATUS = 500
 
 
 class LambdaFunction:
-    """A Lambda function that is invoked synchronously by its name."""
+    """A Lambda function that is invoked synchronously by its name.
+
+    Create a new object for each event that a function handles. Its connections can die unnoticed while Lambda freezes
+    the function between two events, and a change whose request is lost is not sent again.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self._get_client = cache(_create_lambda_client)
 
     def invoke(self, event: Mapping[str, Any], timeout: float) -> Mapping[str, Any]:
         """Invoke the function once, and return its response if that arrives within ``timeout`` seconds.
@@ -58,7 +63,7 @@ class LambdaFunction:
         contain a private key.
         """
         try:
-            response = _get_lambda_client(timeout).invoke(FunctionName=self._name, Payload=to_json(event))
+            response = self._get_client(timeout).invoke(FunctionName=self._name, Payload=to_json(event))
             payload: dict[str, Any] = json.loads(response["Payload"].read())
         except ClientError as error:
             raise self._translate_error(error) from error
@@ -86,9 +91,8 @@ class LambdaFunction:
         return Refused(reason, CHECK_STATUS_REMEDY)
 
 
-@cache
-def _get_lambda_client(timeout: float) -> Any:
-    """Return a cached Lambda client that never retries a call.
+def _create_lambda_client(timeout: float) -> Any:
+    """Create a Lambda client that never retries a call.
 
     A retry after a lost response would run the function twice.
     """

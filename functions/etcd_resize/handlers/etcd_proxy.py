@@ -65,7 +65,7 @@ def stream_snapshot_to_bucket(
     """Stream a snapshot of the member ``source`` into the bucket, and return its URI.
 
     The name consists of ``name_prefix``, a revision that the snapshot contains, and the member's name. With
-    ``comparable``, a summary of the contents is stored too, for which the member reads its whole database.
+    ``comparable``, the member's number of keys is stored too.
     """
     source = request.source
     revision = etcd.read_revision(source)
@@ -529,11 +529,16 @@ def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Memb
         raise Retryable(f"cannot {action} a member: {verdict.reason}", verdict.remedy)
 
 
+def _upload_snapshot(*arguments: Any) -> str:
+    """Upload a snapshot with a new S3 client, because an earlier one's connections may have died during a freeze."""
+    return Bucket(os.environ["BUCKET"]).upload_snapshot(*arguments)
+
+
 @cache
 def _get_proxy() -> EtcdProxy:
     """Return the shared ``EtcdProxy``, so that warm Lambda invocations reuse its connections."""
     gc.freeze()  # Keep the garbage collector from scanning the imported modules.
-    return EtcdProxy(EtcdClient, AgentClient(), Bucket(os.environ["BUCKET"]).upload_snapshot, time)
+    return EtcdProxy(EtcdClient, AgentClient(), _upload_snapshot, time)
 
 
 def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:

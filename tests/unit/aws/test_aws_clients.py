@@ -772,7 +772,7 @@ def test_only_errors_after_which_the_function_may_have_run_count_as_unanswered(
 ) -> None:
     """After ``Unanswered``, a change is not retried, and the rollback waits until the change can no longer happen."""
     client = boto3.client("lambda")
-    monkeypatch.setattr("etcd_resize.aws.apis._get_lambda_client", lambda _: client)
+    monkeypatch.setattr("etcd_resize.aws.apis._create_lambda_client", lambda _: client)
     with Stubber(client) as stubber:
         stubber.add_client_error("invoke", code, http_status_code=status)
         with pytest.raises(kind) as refusal:
@@ -811,7 +811,8 @@ def test_lambda_connection_sends_keepalives_before_nat_gateway_timeout(
     with HTTPServer(("127.0.0.1", 0), _FakeLambdaHandler) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
         monkeypatch.setenv("AWS_ENDPOINT_URL_LAMBDA", f"http://127.0.0.1:{server.server_port}")
-        assert LambdaFunction("etcd-etcd-inside").invoke({}, 899.0) == {}
+        function = LambdaFunction("etcd-etcd-inside")  # The connection lives as long as this object.
+        assert function.invoke({}, 899.0) == {}
     (opened,) = used
     assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
     assert opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) < 350
