@@ -478,8 +478,8 @@ Parameters:
     Default: 'on'
     AllowedValues: ['on', 'off']
     Description: >-
-      Whether the snapshot check function restores the newest snapshot every day, to check that it is usable. This does not
-      change the cluster.
+      Whether the snapshot check function verifies the checksum, the structure and the number of keys of the newest snapshot
+      every day. This does not change the cluster.
   SnapshotCheckMemory:
     Type: String
     Default: ''
@@ -1342,6 +1342,7 @@ Resources:
 
   Settings: # Its Ref never changes, so a changed setting updates no member.
     Type: Custom::EtcdSettings
+    DependsOn: Inside # Through a reference alone, CloudFormation may go on while Lambda still attaches Inside to the VPC.
     Properties:
       ServiceToken: !GetAtt Provider.Arn
       ServiceTimeout: 930

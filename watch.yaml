@@ -387,7 +387,7 @@ Resources:
       Principal: events.amazonaws.com
       SourceArn: !GetAtt UpkeepSchedule.Arn
 
-  # --- The daily check, which restores and reads the newest snapshot --------------------------------------------------
+  # --- The daily check, which reads the newest snapshot ---------------------------------------------------------------
 
   SnapshotCheck:
     Type: AWS::Serverless::Function
@@ -397,15 +397,15 @@ Resources:
       ContextPath: layers
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_117}, {id: CKV_AWS_173}]}
     Properties:
-      Description: !Sub Restores the newest snapshot of the etcd cluster ${ClusterName}, and reads it
+      Description: !Sub Checks the newest snapshot of the etcd cluster ${ClusterName}
       FunctionName: !Sub ${Stack}-etcd-check # A fixed name, like those of the other functions.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.check
       CodeUri: functions/
       Layers: [!Ref Packages]
-      MemorySize: !Ref CheckMemory # etcd keeps all keys in memory, but not their values.
-      EphemeralStorage: {Size: 10240} # Room for two copies of the snapshot.
+      MemorySize: !Ref CheckMemory # The check keeps all keys in memory, but not their values.
+      EphemeralStorage: {Size: 10240} # Room for a snapshot at etcd's largest quota.
       Timeout: 900
       Role: !GetAtt CheckRole.Arn
       LoggingConfig: {LogGroup: !Ref CheckLog}
@@ -625,7 +625,7 @@ Resources:
     Condition: ChecksSnapshots
     Properties:
       AlarmDescription: !Sub >-
-        The newest snapshot could not be restored, or the check has not run for 30 hours.
+        The newest snapshot is bad or could not be checked, or the check has not run for 30 hours.
         Runbook: etcd-resize help docs/incidents/failed-snapshot.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize

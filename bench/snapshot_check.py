@@ -116,7 +116,7 @@ def measure_snapshot_check(snapshot: Path, version: str, memory_mb: int) -> tupl
 
 
 def check_snapshot(snapshot: Path, program: Path, memory_mb: int) -> str:
-    """Restore a copy of an etcd snapshot and read its keys, with the code of the snapshot check Lambda function.
+    """Verify a copy of an etcd snapshot with the code of the snapshot check Lambda function.
 
     Return a message with the number of keys, or with the reason why the check has failed.
     """
@@ -124,10 +124,10 @@ def check_snapshot(snapshot: Path, program: Path, memory_mb: int) -> str:
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
         copy = Path(shutil.copy(snapshot, folder))
         try:
-            with snapshot_check.run_etcd_on_snapshot(copy, program.parent, limits) as etcd:
-                return f"checked {etcd.read_key_count_and_hash(0).keys:,} keys"
+            keys = snapshot_check.verify_snapshot(copy, None, lambda: program.with_name("etcdutl"), limits)
         except Refused as refusal:
             return str(refusal)
+    return f"checked {keys:,} keys"
 
 
 def measure_growing_snapshots(version: str, memory_mb: int, value_bytes: int, counts: Sequence[int]) -> None:

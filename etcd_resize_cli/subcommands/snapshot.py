@@ -16,7 +16,7 @@ from etcd_resize_cli.subcommands.output import print_function_response
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize snapshot``."""
     parser.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
-    parser.add_argument("--check", action="store_true", help="also verify the snapshot with a test restore")
+    parser.add_argument("--check", action="store_true", help="also check the integrity of the snapshot")
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -49,7 +49,7 @@ def take_snapshot(playground: Playground, stack: str) -> tuple[str, str]:
 
 
 def assert_snapshot_check_compares_data(playground: Playground, bucket: str, key: str, data: bytes) -> None:
-    """Assert that the daily check accepts the snapshot, but rejects altered data with a valid checksum."""
+    """Assert that the daily check accepts the snapshot, but rejects one with a valid checksum and a missing key."""
     check, s3 = "Watch/SnapshotCheck", playground.client("s3")
     response = playground.invoke_function("snaps", check)
     role = Role.from_stack(playground, "snaps", "Check")
@@ -61,15 +61,15 @@ def assert_snapshot_check_compares_data(playground: Playground, bucket: str, key
     assert report["snapshot_checked"]["keys"] == int(response["Keys"]) >= 1
     assert not [warning for warning in report["warnings"] if "check" in warning]
 
-    altered = data[:-DIGEST_BYTES].replace(b"k-before", b"k-behind")
+    altered = data[:-DIGEST_BYTES].replace(b"k-second", b"k-before")
     altered_key = key.replace("/snapshots/2", "/snapshots/3")
     metadata = s3.head_object(Bucket=bucket, Key=key)["Metadata"]
     body = altered + hashlib.sha256(altered).digest()
     s3.put_object(Bucket=bucket, Key=altered_key, Body=body, Metadata=metadata)
-    with pytest.raises(PlaygroundError, match="its keys differ from those of its member at revision"):
+    with pytest.raises(PlaygroundError, match=r"it has \d+ keys at revision \d+, and its member had"):
         playground.invoke_function("snaps", check)
     (warning,) = playground.invoke_function("snaps", "Watch/ClusterHealth")["warnings"]
-    assert warning.startswith(f"the check of s3://{bucket}/{altered_key} failed: its keys differ")
+    assert warning.startswith(f"the check of s3://{bucket}/{altered_key} failed: it has")
     s3.delete_object(Bucket=bucket, Key=altered_key)
 
 
@@ -111,6 +111,7 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
         InstanceType={"amd64": "t3.small", "arm64": "t4g.small"}[archives.ARCHITECTURE],
     )
     put_key(world, b"k-before")
+    put_key(world, b"k-second")
     desk = DocShell(world, tmp_path / "desk")
     bucket, _, key = desk.run_commands([TAKE_SNAPSHOT_COMMAND]).strip().rpartition("s3://")[2].partition("/")
     assert bucket == playground.get_outputs("snaps")["SnapshotsBucket"]
@@ -136,7 +137,7 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     }
     DocShell(restored, tmp_path / "desk-2").deploy(RESTORE_COMMANDS, substitutions)
     restored.wait_for_healthy_voters(2)
-    assert read_test_keys(restored) == {b"k-before"}
+    assert read_test_keys(restored) == {b"k-before", b"k-second"}
     # etcd tells clients that watch an old revision that it is compacted, so they reread everything.
     _, second = take_snapshot(playground, "etcd-2")
     assert int(second.split("-r")[1].split("-")[0]) > REVISION_BUMP

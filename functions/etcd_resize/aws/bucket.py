@@ -206,14 +206,14 @@ class StateStore(ObjectStore):
         return self._replace_if_unchanged(f"{prefix}/settings.json", _dump_json(to_dict(stored)))
 
     def read_snapshot_check_result(self, prefix: str) -> SnapshotCheckResult | None:
-        """Return the result of the last test restore of a snapshot, or None if there was none.
+        """Return the result of the last check of a snapshot, or None if there was none.
 
         Raises Missing if the result was deleted.
         """
         return self._read_record(SnapshotCheckResult, f"{prefix}/checked.json", fail_if_deleted=True)
 
     def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
-        """Store the result of a test restore of a snapshot, unless a later check has overtaken it."""
+        """Store the result of the check of a snapshot, unless a later check has overtaken it."""
         self._update_record(
             SnapshotCheckResult,
             f"{prefix}/checked.json",

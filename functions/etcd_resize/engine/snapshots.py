@@ -23,7 +23,7 @@ def take_snapshot(
 ) -> str:
     """Store a snapshot of the member ``source`` in the bucket, and return its URI.
 
-    With ``last``, it is a final snapshot, which never expires. With ``comparable``, the member also hashes its
+    With ``last``, it is a final snapshot, which never expires. With ``comparable``, the member also counts its
     keys, so that the snapshot check can compare them. If the response of the proxy function is lost, this waits for
     the snapshot to appear in the bucket.
     """

@@ -332,7 +332,7 @@ class Gateway:
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
         """Stream a snapshot of ``source`` into the bucket, and return its URI.
 
-        ``begin`` is the prefix of the snapshot's name. With ``comparable``, the member also hashes its keys, so
+        ``begin`` is the prefix of the snapshot's name. With ``comparable``, the member also counts its keys, so
         that the snapshot check can compare them.
         """
         return self._call(operations.StoreSnapshot(cluster, begin, source, comparable))

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, BinaryIO
+from typing import Any
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt
@@ -43,7 +43,7 @@ _TOMBSTONE = b"t"
 """The suffix that marks a revision as a deletion."""
 _COMPACTION_KEYS = b"finishedCompactRev", b"scheduledCompactRev"
 _CHUNK_BYTES = 1024 * 1024
-_AUTH_ENABLED, _AUTH_DISABLED = b"\1", b"\0"
+_AUTH_ENABLED = b"\1"
 
 
 class Checksum:
@@ -125,22 +125,52 @@ def read_snapshot_metadata(read: ReadAt, size: int) -> SnapshotMetadata:
         (name, dict(users[name]).get(_PASSWORD_FIELD, b"").decode("ascii", "replace")) for name in admins
     )
     members = tuple(_format_stored_member(entry.value) for entry in database.iter_entries(b"members"))
-    last_revision = database.find_last_key(b"key")[:8]
     return SnapshotMetadata(
         version.decode("ascii", "replace"),
         tuple(admins),
         passwords,
-        int.from_bytes(last_revision, "big"),
+        _parse_revision(database.find_last_key(b"key")),
         members,
     )
+
+
+def read_revision_range(read: ReadAt) -> tuple[int, int]:
+    """Return the oldest and the newest revision at which etcd could read the keys of a snapshot.
+
+    The newest revision can be that of a compaction, which may have removed the last change if it was a deletion. A
+    new cluster has revision 1.
+    """
+    database = Database(read)
+    compactions = [entry.value for entry in database.iter_entries(b"meta") if entry.key in _COMPACTION_KEYS]
+    oldest = max([1, *map(_parse_revision, compactions)])
+    return oldest, max(oldest, _parse_revision(database.find_last_key(b"key")))
+
+
+def iter_keys_up_to_revision(read: ReadAt, revision: int) -> Iterator[tuple[bytes, bool]]:
+    """Yield ``(key, is_deletion)`` for each change up to and including ``revision``, oldest first."""
+    for entry in Database(read).iter_entries(b"key"):
+        if _parse_revision(entry.key) > revision:
+            return
+        yield _parse_key(entry.value), len(entry.key) > _REVISION_STRUCT.size
+
+
+def count_live_keys(changes: Iterable[tuple[bytes, bool]]) -> int:
+    """Count the keys that exist after the changes that ``iter_keys_up_to_revision`` yields."""
+    keys = set[bytes]()
+    for key, is_deletion in changes:
+        if is_deletion:
+            keys.discard(key)
+        else:
+            keys.add(key)
+    keys.discard(b"")  # A restore raises the revision with a record that has no key.
+    return len(keys)
 
 
 def iter_revision_sizes(read: ReadAt) -> Iterator[tuple[bytes, int, bool]]:
     """Yield ``(key, size in bytes, is_deletion)`` for each revision in a snapshot, oldest first."""
     for entry in Database(read).iter_entries(b"key"):
-        length, offset = _decode_varint(entry.value, 1)  # The key is the first field.
         yield (
-            entry.value[offset : offset + length],
+            _parse_key(entry.value),
             len(entry.key) + len(entry.value),
             len(entry.key) > _REVISION_STRUCT.size,
         )
@@ -163,9 +193,8 @@ def iter_record_locations(read: ReadAt) -> Iterator[tuple[bytes, int, int]]:
     The length is 0 for a deletion. ``parse_value_and_lease`` parses a record.
     """
     for entry in Database(read).iter_entries(b"key"):
-        length, offset = _decode_varint(entry.value, 1)  # The key is the first field.
         is_deletion = len(entry.key) > _REVISION_STRUCT.size
-        yield entry.value[offset : offset + length], entry.offset, 0 if is_deletion else len(entry.value)
+        yield _parse_key(entry.value), entry.offset, 0 if is_deletion else len(entry.value)
 
 
 def parse_value_and_lease(record: bytes) -> tuple[bytes, int]:
@@ -225,10 +254,7 @@ def stream_edited_snapshot(
     the copy.
     """
     database = Database(read)
-    compacted = (entry.value for entry in database.iter_entries(b"meta") if entry.key in _COMPACTION_KEYS)
-    revision = 1 + max(
-        int.from_bytes(last[:8], "big") for last in (database.find_last_key(b"key"), *compacted)
-    )
+    revision = 1 + read_revision_range(read)[1]
     tombstones = [
         (_REVISION_STRUCT.pack(revision, b"_", number) + _TOMBSTONE, _encode_bytes_field(_KEY_FIELD, key))
         for number, key in enumerate(sorted(deletions))
@@ -258,16 +284,15 @@ def read_chunks(read: ReadAt, start: int, end: int) -> Iterator[bytes]:
     return (read(offset, min(_CHUNK_BYTES, end - offset)) for offset in range(start, end, _CHUNK_BYTES))
 
 
-def disable_authentication(file: BinaryIO) -> None:
-    """Disable authentication in a database file, in place. The keys are not changed."""
+def _parse_revision(encoded: bytes) -> int:
+    """Return the revision with which a key of the bucket ``key`` begins, or 0 for empty bytes."""
+    return int.from_bytes(encoded[:8], "big")
 
-    def read(offset: int, length: int) -> bytes:
-        file.seek(offset)
-        return file.read(length)
 
-    if auth_flag := _find_auth_enabled_entry(Database(read)):
-        file.seek(auth_flag.offset)
-        file.write(_AUTH_DISABLED)
+def _parse_key(record: bytes) -> bytes:
+    """Return the key in the record of a revision, without decoding the other fields. The key is the first field."""
+    length, offset = _decode_varint(record, 1)
+    return record[offset : offset + length]
 
 
 def _find_auth_enabled_entry(database: Database) -> Entry | None:

@@ -134,7 +134,7 @@ def _read_cluster_size_parameter(stack: Stack) -> int:
 
 
 def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
-    """Read the result of the last test restore of a snapshot from S3, or return None if there was none.
+    """Read the result of the last check of a snapshot from S3, or return None if there was none.
 
     A deleted result may have been a failure, so it is treated as a check that is too old.
     """

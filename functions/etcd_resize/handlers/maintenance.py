@@ -79,9 +79,8 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
         return view
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:
-        comparable = housekeeping.can_pause_for_hashing(step.source)
         response["Snapshot"] = snapshots.take_snapshot(
-            context.stack, context.gateway, step.source, comparable=comparable
+            context.stack, context.gateway, step.source, comparable=True
         )
         response["Source"] = step.source.name
 

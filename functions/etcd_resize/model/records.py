@@ -400,10 +400,11 @@ class KeyspaceSummary:
     revision: int
     keys: int
     """The number of keys."""
-    hash: int
-    """etcd's own hash of everything that was written up to ``revision`` and has not been compacted."""
-    compact_revision: int
-    """The revision up to which the history has been compacted."""
+    hash: int = 0
+    """etcd's hash of the keys. It is no longer computed or compared, but release 0.8 requires the field."""
+    compact_revision: int = -2
+    """Release 0.8 compares the hash only if the snapshot was compacted up to this revision. No snapshot matches the
+    default, because etcd reports -1 or 0 if it has never compacted."""
 
 
 @dataclass(frozen=True)
@@ -423,7 +424,7 @@ class StoredSnapshot:
 @json_keys(finished_at="at")
 @dataclass(frozen=True)
 class SnapshotCheckResult:
-    """The result of verifying a snapshot with a test restore."""
+    """The result of the check of a snapshot."""
 
     finished_at: float
     """The end of the check, in seconds since the epoch."""

@@ -93,8 +93,8 @@ MIN_FREE_FRACTION, URGENT_MIN_FREE_FRACTION = 0.5, 0.2
 """The fraction of a database that must be free for an automatic defragmentation. The lower fraction applies if the
 database is nearly full."""
 LARGE_DATABASE_BYTES = 500 * 10**6
-"""Above this amount of data, pausing a member makes requests time out. A leader then does not hash its whole
-database for a comparison, and a member is defragmented automatically only if it is nearly full."""
+"""Above this amount of data, pausing a member makes requests time out. A member is then defragmented automatically
+only if it is nearly full."""
 DRAIN_THRESHOLD_BYTES = 100 * 10**6
 """Above this amount of data, a member's clients are drained before its defragmentation, during which it renews no
 leases. A slow disk needs four seconds for this much data, and a ten-second lease tolerates a pause of six."""
@@ -208,28 +208,15 @@ def is_worth_defragmenting(health: Health, quota: int) -> bool:
     return frees_enough and releases.can_defragment_safely(health.version)
 
 
-def can_pause_for_hashing(member: Member) -> bool:
-    """Return whether a member may hash its whole database, which pauses its writes.
-
-    The result is false only for a leader with a large database. Hashing takes about half a second per gigabyte.
-    """
-    return member.health.leader != member.id or member.health.db_in_use <= LARGE_DATABASE_BYTES
-
-
 def describe_snapshot_mismatch(expected: KeyspaceSummary, actual: KeyspaceSummary) -> str:
-    """Describe how a restored snapshot differs from its source. Return an empty string if they match.
+    """Describe how a snapshot differs from its source. Return an empty string if they match.
 
-    ``expected`` is what the member reported when the snapshot was taken, and ``actual`` is what the restored
-    snapshot contains. The hashes are not compared in the rare case that etcd compacted more history in between.
+    ``expected`` is what the member reported when the snapshot was taken, and ``actual`` is what the snapshot contains.
     """
     if actual.revision < expected.revision:
         return f"it ends at revision {actual.revision}, and its member had reached {expected.revision}"
     if actual.keys != expected.keys:
         return f"it has {actual.keys} keys at revision {actual.revision}, and its member had {expected.keys}"
-    if actual.compact_revision == expected.compact_revision and actual.hash != expected.hash:
-        return (
-            f"its keys differ from those of its member at revision {actual.revision}: their hash is another"
-        )
     return ""
 
 

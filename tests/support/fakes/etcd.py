@@ -326,7 +326,7 @@ class FakeGateway:
         return 7
 
     def summarize_keyspace(self, member: Member, revision: int) -> KeyspaceSummary:
-        return KeyspaceSummary(revision, 3, 4, 5)
+        return KeyspaceSummary(revision, 3)
 
     def stream_snapshot(self, source: Member) -> Iterator[bytes]:
         yield b"half of the data"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import time
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -17,9 +19,9 @@ from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
 from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import EtcdVersion
 from etcd_resize.planning import check_memory, housekeeping
-from tests.support.fakes.etcd import SERVING
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems
 from tests.support.fakes.stack import FakeStack
@@ -33,13 +35,12 @@ USER_CHECKSUM = "ab" * 32
     ("changed", "message"),
     [
         ({}, ""),
-        ({"hash": 1}, "its keys differ from those of its member at revision 100"),
-        ({"hash": 1, "compact_revision": 60}, ""),
+        ({"hash": 0, "compact_revision": -2}, ""),  # Release 0.8 stored a hash, which is no longer compared.
         ({"keys": 6}, "it has 6 keys at revision 100, and its member had 7"),
         ({"revision": 99, "keys": 6}, "it ends at revision 99, and its member had reached 100"),
     ],
 )
-def test_snapshot_with_different_revision_key_count_or_hash_is_reported(
+def test_snapshot_with_different_revision_or_key_count_is_reported(
     changed: dict[str, int], message: str
 ) -> None:
     difference = housekeeping.describe_snapshot_mismatch(MEMBER_CONTENTS, replace(MEMBER_CONTENTS, **changed))
@@ -90,14 +91,8 @@ def test_image_digest_is_not_used_as_archive_checksum() -> None:
     )
 
 
-def test_single_member_with_large_database_is_not_paused_for_comparison() -> None:
-    world = FakeStack()
-    world.create_cluster(1)
-    (member,) = world.etcd.members
-    health = replace(SERVING, leader=member.id, db_in_use=10**9)
-    assert not housekeeping.can_pause_for_hashing(replace(member, health=health))
-    assert housekeeping.can_pause_for_hashing(replace(member, health=replace(health, db_in_use=10**8)))
-    assert housekeeping.can_pause_for_hashing(replace(member, health=replace(health, leader=1)))
+def test_release_0_8_can_read_a_summary_and_does_not_compare_its_hash() -> None:
+    assert to_dict(KeyspaceSummary(100, 7)) == {"revision": 100, "keys": 7, "hash": 0, "compacted": -2}
 
 
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
@@ -109,15 +104,38 @@ def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
     assert world.bucket.checks == {}
 
 
-def test_snapshot_problem_is_stored_and_raised() -> None:
+@pytest.mark.parametrize(
+    ("size", "download_error", "reason"),
+    [
+        (10**18, None, "it has 1000000000000000000 bytes, and"),
+        (1, Refused("cannot fetch it", "try again later"), "cannot fetch it: try again later"),
+        (1, OSError(errno.ENOSPC, "No space left on device"), "[Errno 28] No space left on device"),
+    ],
+)
+def test_check_that_could_not_run_does_not_call_the_snapshot_bad(
+    monkeypatch: pytest.MonkeyPatch, size: int, download_error: Exception | None, reason: str
+) -> None:
     world = FakeStack()
     world.create_cluster(1)
     world.bucket.stored["etcd"] = StoredSnapshot(
-        "s3://b/etcd/snapshots/1.db", 10**18, "3.6.17", MEMBER_CONTENTS
+        "s3://b/etcd/snapshots/1.db", size, "3.6.17", MEMBER_CONTENTS
     )
-    with pytest.raises(Refused, match=r"^s3://b/etcd/snapshots/1.db: it has 1000000000000000000 bytes, and"):
+    monkeypatch.setattr(world.bucket, "download_snapshot", Mock(side_effect=download_error))
+    with pytest.raises(Refused, match=r"^s3://b/etcd/snapshots/1.db: the snapshot may be intact"):
         verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
-    assert world.bucket.checks[STATE_PREFIX].problem.startswith("it has 1000000000000000000 bytes")
+    assert world.bucket.checks[STATE_PREFIX].problem.startswith(
+        f"the snapshot may be intact, but could not be checked: {reason}"
+    )
+
+
+def test_wrong_checksum_is_reported_without_downloading_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack()
+    world.create_cluster(1)
+    world.bucket.stored["etcd"] = StoredSnapshot("s3://b/etcd/snapshots/1.db", 1, "9.9.9", MEMBER_CONTENTS)
+    monkeypatch.setattr(world.bucket, "download_snapshot", lambda _, path: Path(path).write_bytes(bytes(544)))
+    with pytest.raises(Refused, match="the sha256 of its 544 bytes is wrong"):
+        verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
+    assert world.bucket.checks[STATE_PREFIX].problem.startswith("the snapshot is incomplete or damaged")
 
 
 def test_lower_revision_is_reported_before_last_good_snapshot_expires(
@@ -131,7 +149,7 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     )
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = StoredSnapshot(good, 1, "3.6.17", MEMBER_CONTENTS)
-    monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", lambda *_: 7)
+    monkeypatch.setattr(snapshot_check, "_download_and_verify_snapshot", lambda *_: 7)
     assert verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)["Keys"] == "7"
     world.bucket.snapshots.append(empty)
     with pytest.raises(Refused, match=rf"the cluster has lost data that {good} still has"):
@@ -179,17 +197,11 @@ def test_report_warns_about_failed_or_overdue_check() -> None:
 
 
 @pytest.mark.parametrize(
-    ("memory_mb", "keys", "parameter"),
-    [
-        (512, 0, "SnapshotCheckMemory=1024"),
-        (512, 6_000_000, "SnapshotCheckMemory=3008"),
-        (3008, 10, "SnapshotCheckMemory=6144"),
-        (512, 10**9, "SnapshotCheckMemory=10240"),
-        (10240, 10**9, "SnapshotCheck=off"),
-    ],
+    ("memory_mb", "parameter"),
+    [(512, "SnapshotCheckMemory=1024"), (3008, "SnapshotCheckMemory=6144"), (10240, "SnapshotCheck=off")],
 )
-def test_shortage_names_the_parameter_and_a_larger_value(memory_mb: int, keys: int, parameter: str) -> None:
-    problem = check_memory.build_resource_shortage_problem("memory", memory_mb, keys)
+def test_shortage_names_the_parameter_and_a_larger_value(memory_mb: int, parameter: str) -> None:
+    problem = check_memory.build_resource_shortage_problem("memory", memory_mb)
     assert problem.remedy == f"run etcd-resize deploy {parameter}"
 
 
@@ -227,7 +239,7 @@ def test_report_advises_more_memory_until_it_has_been_raised(
     world = FakeStack()
     world.create_cluster(1)
     world.bucket.stored["etcd"] = StoredSnapshot("s3://b/etcd/snapshots/1.db", 1, "3.6.17", MEMBER_CONTENTS)
-    monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", Mock(side_effect=error))
+    monkeypatch.setattr(snapshot_check, "_download_and_verify_snapshot", Mock(side_effect=error))
     with pytest.raises(Refused):
         verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
     report = check_cluster_health(

@@ -9,7 +9,6 @@ from typing import Any
 import grpc
 from etcd3 import etcdrpc
 
-from etcd_resize import membership_pb2 as wire
 from etcd_resize.etcd.client.connection import (
     CHANGE_TIMEOUT_SECONDS,
     PROBE_TIMEOUT_SECONDS,
@@ -50,9 +49,9 @@ class MaintenanceCalls(ClusterSession):
         return int(status.header.revision)
 
     def summarize_keyspace(self, member: Member, revision: int) -> KeyspaceSummary:
-        """Count and hash the keys of ``member`` at a revision that it has already reached.
+        """Count the keys of ``member`` at a revision that it has already reached.
 
-        This makes the member read its whole database.
+        The member reads only its index, which is in memory.
         """
         connection = self._get_connection(self._get_member_url(member))
         all_keys = etcdrpc.RangeRequest(
@@ -62,18 +61,7 @@ class MaintenanceCalls(ClusterSession):
             f"count the keys of {member.label}",
             lambda: connection.client.kvstub.Range(all_keys, KEYSPACE_SCAN_TIMEOUT_SECONDS),
         )
-        hash_response = self._call_and_log_in_if_refused(
-            f"hash the keys of {member.label}",
-            lambda: connection.call_rpc(
-                "Maintenance/HashKV",
-                wire.HashKVRequest(revision=revision),
-                wire.HashKVResponse,
-                KEYSPACE_SCAN_TIMEOUT_SECONDS,
-            ),
-        )
-        return KeyspaceSummary(
-            revision, count_response.count, hash_response.hash, hash_response.compact_revision
-        )
+        return KeyspaceSummary(revision, count_response.count)
 
     def stream_snapshot(self, source: Member) -> Iterator[bytes]:
         """Stream a snapshot of the member ``source`` in chunks, in the format that ``etcdctl snapshot save`` writes.

@@ -177,7 +177,7 @@ def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
 
 
 def find_snapshot_check_problem(observed: Observations) -> str:
-    """Return a message if the daily test restore of a snapshot has failed or is overdue, or an empty string."""
+    """Return a message if the daily check of a snapshot has failed or is overdue, or an empty string."""
     last_check, max_age = observed.last_check, observed.max_check_age
     if max_age is None:
         return ""
@@ -189,10 +189,10 @@ def find_snapshot_check_problem(observed: Observations) -> str:
 
 
 def _suggest_command_to_fix_snapshot_check(observed: Observations) -> str:
-    """Return the shell command that an operator should run after the test restore of a snapshot has failed.
+    """Return the shell command that an operator should run after the check of a snapshot has failed.
 
-    If the test hit a limit that is still in place, the command increases that limit. Otherwise, the command repeats
-    the test.
+    If the check hit a limit that is still in place, the command increases that limit. Otherwise, the command repeats
+    the check.
     """
     last = observed.last_check
     if last and last.command and observed.check_memory_mb <= last.memory_mb:
