@@ -92,7 +92,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.patch_describe_stacks_for_ssm_parameters()
     hooks.limit_availability_zones(control_dir / "zones")
     hooks.install_function_log_streaming(directory / "logs" / "function.log")
-    hooks.install_function_networks_and_tokens(control_dir / "cold")
+    hooks.install_function_networks_and_tokens(control_dir)
     hooks.install_graceful_worker_shutdown()
     hooks.accept_session_tokens()
     hooks.prevent_log_group_recreation()

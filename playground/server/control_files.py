@@ -29,6 +29,8 @@ The following files apply to the whole account:
     terminated-seconds  How long EC2 continues to list an instance that is terminated from now on. The default is 3600.
     lambda-memory       The maximum memory of a function in MB. The default is 10240.
     lambda-concurrency  How many invocations can run at the same time before Lambda throttles. The default is 1000.
+    lambda-sandbox      The functions run without fallocate and /dev/shm, and can write only to their temporary folder.
+                        This needs root. See `playground/client/functions/lambda_sandbox.py`.
     launch-fails        Each line names a nested stack, such as `Member2`, whose new instance terminates at launch.
     image-sizes         Each line has an image ID, and the minimum size of its root volume in GiB. The default is 8.
     company-dns         If the file has any line, the VPC uses custom name servers that resolve no private zone.

@@ -10,7 +10,9 @@ import base64
 import hashlib
 import ipaddress
 import os
+import tempfile
 from functools import cache
+from pathlib import Path
 
 from playground.server import authorization, parts, routing
 from playground.server.stack import Record
@@ -46,6 +48,14 @@ def issue_session_token(function: Record, code: bytes, event: object = None) -> 
     token = prefix + LONG_SESSION_TOKEN[SESSION_PREFIX_LENGTH : TYPICAL_TOKEN_LENGTH if is_legacy else None]
     authorization.function_sessions[token] = session
     return token
+
+
+def build_restriction_variables(function: Record, control_dir: Path) -> dict[str, str]:
+    """Return the environment variables that restrict a function's network, and on request its sandbox."""
+    variables = build_network_restriction_variables(function)
+    if (control_dir / "lambda-sandbox").exists():
+        variables["LAMBDA_SANDBOX"] = str(Path(tempfile.gettempdir(), "sandbox", function["FunctionName"]))
+    return variables
 
 
 def build_network_restriction_variables(function: Record) -> dict[str, str]:

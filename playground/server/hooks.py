@@ -713,18 +713,18 @@ def install_graceful_worker_shutdown() -> None:
     parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire_workers, release_or_kill
 
 
-def install_function_networks_and_tokens(cold_start_file: Path) -> None:
+def install_function_networks_and_tokens(control_dir: Path) -> None:
     """Patch ministack to give each Lambda function a session token, and the network access that it has on AWS.
 
-    A function gets a new process whenever its token or its network access changes. A function that is listed in
-    `cold_start_file` gets a new process for every event.
+    A function gets a new process whenever its token or its restrictions change. A function that is listed in the
+    control file `cold` gets a new process for every event.
     """
-    worker = parts.lambda_runtime.Worker
+    worker, cold_start_file = parts.lambda_runtime.Worker, control_dir / "cold"
     spawn, invoke = worker._spawn, worker.invoke
 
     def spawn_with_environment(process: Any) -> None:
         config = process.config
-        process.environment = function_environment.build_network_restriction_variables(config)
+        process.environment = function_environment.build_restriction_variables(config, control_dir)
         function_variables = config.get("Environment", {}).get("Variables", {})
         process.token = getattr(process, "token", None) or function_environment.issue_session_token(
             config, process.code_zip
@@ -747,7 +747,7 @@ def install_function_networks_and_tokens(cold_start_file: Path) -> None:
         previous_settings = (getattr(process, "environment", None), getattr(process, "token", None))
         process.token = function_environment.issue_session_token(process.config, process.code_zip, event[0])
         if is_cold or previous_settings != (
-            function_environment.build_network_restriction_variables(process.config),
+            function_environment.build_restriction_variables(process.config, control_dir),
             process.token,
         ):
             process.kill()

@@ -1,7 +1,8 @@
-"""Test that a cluster works within the quotas of a new AWS account."""
+"""Test that a cluster works within the quotas of a new AWS account, and under the restrictions of Lambda's sandbox."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -11,19 +12,27 @@ from playground.client.local import Playground
 from playground.client.profiles import apply_quota_profile
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks import lambda_sandbox
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
 pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(900)]
 
 
 @pytest.fixture
 def new_account(playground: Playground) -> Iterator[Playground]:
+    if os.geteuid():
+        pytest.skip("Lambda's restrictions need root")
+    control_file = playground.control_dir / "lambda-sandbox"
+    control_file.touch()
     with apply_quota_profile(playground.control_dir, "new"):
         yield playground
+    control_file.unlink()
 
 
-def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
+def test_cluster_is_created_grown_replaced_checked_and_restored_in_a_new_account(
     new_account: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    lambda_sandbox.assert_restrictions_are_in_force(new_account)
     world = new_world(new_account, "novice")
     desk, functions = DocShell(world, tmp_path / "desk"), new_account.client("lambda")
     etcd = new_account.format_etcd_version_parameter(new_account.default_etcd_version)
@@ -37,8 +46,16 @@ def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
     assert world.is_machine_replaced(old)
     assert world.has_healthy_voters(3)
 
+    put_key(world, b"k-before")
     with world.inject_fault("throttle", "novice-etcd-check"):
-        assert "Checked: s3://" in desk.run_commands(["etcd-resize snapshot --check"])
+        output = desk.run_commands(["etcd-resize snapshot --check"])
+    snapshot = output.partition("Checked: ")[2].split()[0]
+    put_key(world, b"k-after")
+    desk.run_commands([f"etcd-resize restore {snapshot} --yes"])
+    assert read_test_keys(world) == {b"k-before"}
+    assert lambda_sandbox.list_restricted_functions(new_account) >= {
+        f"novice-etcd-{function}" for function in ("resize", "inside", "net", "health", "upkeep", "check")
+    }
 
     refused = world.deploy(3, SnapshotCheckMemory="1024")
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"

@@ -9,6 +9,7 @@ Further environment variables:
 - OUT_OF_REACH lists the networks that the function could not reach on AWS. Connections to them time out at once.
 - IN_VPC is set for a function that has subnets.
 - NETWORK_NAMESPACE is the path of the namespace in which security groups filter the function's traffic.
+- LAMBDA_SANDBOX turns on the restrictions of ``lambda_sandbox.py``. The temporary folder is created below this path.
 - ETCD_ARCHIVE is the etcd version of new clusters, with the SHA-256 checksum of its archive.
 - SESSION_TOKEN is renamed to AWS_SESSION_TOKEN, which ministack does not allow to be set directly.
 """  # noqa: INP001 - Python finds this module on PYTHONPATH, so it is not in a package
@@ -141,6 +142,14 @@ def enter_network_namespace(path: Path) -> None:
 
 if namespace_path := os.environ.get("NETWORK_NAMESPACE"):
     enter_network_namespace(Path(namespace_path))
+
+if sandbox_path := os.environ.pop("LAMBDA_SANDBOX", ""):
+    from playground.client.functions.lambda_sandbox import enter_sandbox
+
+    try:
+        enter_sandbox(Path(sandbox_path, str(os.getpid())))
+    except OSError as error:  # Python would ignore the error, and run the function without the restrictions.
+        sys.exit(f"Cannot restrict the function as Lambda does: {error}")
 
 if archive := os.environ.get("ETCD_ARCHIVE"):
     sys.meta_path.insert(0, ArchiveChecksumPatcher(archive))
