@@ -44,7 +44,7 @@ Metadata:
       - Label: {default: etcd}
         Parameters: [AutoCompactionMode, AutoCompactionRetention, QuotaBackendBytes, HeartbeatMilliseconds, ElectionMilliseconds, MaxRequestBytes, EtcdOptions]
       - Label: {default: Safety}
-        Parameters: [StabilizationSeconds, TimeoutSeconds, ProtectMachines, HealAfterMinutes, RefreshDays, RefreshHour]
+        Parameters: [StabilizationSeconds, TimeoutSeconds, ProtectMachines, HealAfterMinutes, RefreshDays, RefreshHour, AutoDefragmentation]
       - Label: {default: Snapshots}
         Parameters: [RestoreFrom, RestoreLeases, SnapshotRate, SnapshotRetentionDays, SnapshotCheck, SnapshotCheckMemory, SnapshotCopyBucket]
       - Label: {default: Alarms}
@@ -435,6 +435,13 @@ Parameters:
     ConstraintDescription: must be a day of the week and a full hour in UTC, like Tue-03:00 or like Sunday-22
     Description: >-
       The hour of the week in which the automatic replacements of RefreshDays start, in UTC, like Tue-03:00 or Sunday-22.
+  AutoDefragmentation:
+    Type: String
+    Default: 'on'
+    AllowedValues: ['on', 'off']
+    Description: >-
+      Whether the stack defragments members that have much unused space, after each scheduled snapshot. With off, the
+      snapshots continue, and you run etcd-resize defragment yourself.
   RestoreFrom:
     Type: String
     Default: ''
@@ -1604,6 +1611,7 @@ Resources:
         HealAfterMinutes: !Ref HealAfterMinutes
         RefreshDays: !Ref RefreshDays
         RefreshHour: !Ref RefreshHour
+        AutoDefragmentation: !Ref AutoDefragmentation
 
   # --- The functions and log groups of release 0.2, for callers that still use their names ----------------------------
 

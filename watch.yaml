@@ -78,6 +78,10 @@ Parameters:
   RefreshHour:
     Type: String
     Description: The hour of the week in which they are, in UTC.
+  AutoDefragmentation:
+    Type: String
+    Default: 'on'
+    Description: Whether the schedule defragments the members, on or off.
 
 Conditions:
   WithTls: !Not [!Equals [!Ref CertificatesKey, '']]
@@ -88,6 +92,7 @@ Conditions:
   Refreshes: !Not [!Equals [!Ref RefreshDays, 0]]
   UpdatesItself: !Or [!Condition Heals, !Condition Refreshes]
   SnapshotsOnSchedule: !Not [!Or [!Equals [!Ref SnapshotRate, ''], !Equals [!Ref SnapshotRate, 'off']]]
+  DefragmentsOnSchedule: !Equals [!Ref AutoDefragmentation, 'on']
   CopiesSnapshots: !Not [!Equals [!Ref CopyBucket, '']]
   AllMetrics: !Equals [!Ref CloudWatchMetrics, all]
   WantsSnapshots: !Or [!Condition SnapshotsOnSchedule, !Not [!Equals [!Ref SnapshotMaxAgeHours, 0]]]
@@ -369,7 +374,7 @@ Resources:
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/copied.json
           - !Ref AWS::NoValue
 
-  UpkeepSchedule: # Takes a snapshot, if snapshots are enabled, and then defragments the members that need it.
+  UpkeepSchedule: # Takes a snapshot, and then defragments the members that need it. Each can be turned off.
     Type: AWS::Events::Rule
     Properties:
       Description: !Sub Snapshots and defragmentation of the etcd cluster ${ClusterName}
@@ -377,7 +382,10 @@ Resources:
       Targets:
         - Id: upkeep
           Arn: !GetAtt ClusterMaintenance.Arn
-          Input: !If [SnapshotsOnSchedule, '{"action": "upkeep"}', '{"action": "tidy"}']
+          Input: !If
+            - DefragmentsOnSchedule
+            - !If [SnapshotsOnSchedule, '{"action": "upkeep"}', '{"action": "tidy"}']
+            - !If [SnapshotsOnSchedule, '{"action": "snapshot"}', '{"action": "idle"}']
 
   UpkeepScheduleMayInvoke:
     Type: AWS::Lambda::Permission

@@ -52,7 +52,11 @@ class AutoDefragment(UpkeepOperation, wire_name="tidy"):
 
 
 class SnapshotAndAutoDefragment(UpkeepOperation, wire_name="upkeep"):
-    """Take a snapshot, and then defragment where that is useful. The schedule sends this if snapshots are on."""
+    """Take a snapshot, and then defragment where that is useful. The schedule sends this by default."""
+
+
+class Idle(UpkeepOperation, wire_name="idle"):
+    """Do nothing. The schedule sends this if both the snapshots and the automatic defragmentation are off."""
 
 
 class AuthenticationStatus(TypedDict):

@@ -6,6 +6,7 @@ describes how to add one.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -22,16 +23,20 @@ from etcd_resize.cloudformation.request import (
 )
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS
+from etcd_resize.handlers.maintenance import ROUTES
 from etcd_resize.instance.instance_files import UNSET_VARIABLES
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize.model.serialization import to_json
+from etcd_resize_cli.templates import TemplateEvaluator
+from playground.host.tools import ROOT
 from scripts.interface.files import get_archive_version, list_release_archives
 from tests.support.checkout.templates import (
     TEMPLATE,
     TEMPLATE_DEFAULTS,
     evaluate_settings,
     find_values_in_user_data,
+    load_template,
 )
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
@@ -129,3 +134,24 @@ def test_previous_release_reads_stored_default_settings(tmp_path: Path) -> None:
         f" default in template.yaml as in ETCD_OPTIONS or PROPERTY_DEFAULTS.\n{result.stderr}"
     )
     assert Path(result.stdout.strip()).is_relative_to(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("rate", "defragmentation", "action"),
+    [
+        ("rate(1 hour)", "on", "upkeep"),
+        ("rate(1 hour)", "off", "snapshot"),
+        ("off", "on", "tidy"),
+        ("off", "off", "idle"),
+    ],
+)
+def test_snapshots_and_defragmentation_are_turned_off_separately(
+    rate: str, defragmentation: str, action: str
+) -> None:
+    passed = TEMPLATE["Resources"]["Watch"]["Properties"]["Parameters"]["AutoDefragmentation"]
+    assert (passed, TEMPLATE_DEFAULTS["AutoDefragmentation"]) == ({"Ref": "AutoDefragmentation"}, "on")
+    watch = load_template(ROOT / "watch.yaml")
+    (target,) = watch["Resources"]["UpkeepSchedule"]["Properties"]["Targets"]
+    evaluator = TemplateEvaluator(watch, {"SnapshotRate": rate, "AutoDefragmentation": defragmentation})
+    assert json.loads(evaluator.evaluate(target["Input"])) == {"action": action}
+    assert action in ROUTES
