@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, find_instances
+from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, STACK_ID_TAG, find_instances
 from etcd_resize.model import maintenance_operations as operations
 from etcd_resize.model.adoption import AdoptionSurvey
 from etcd_resize.model.operation import ResponseT
@@ -103,6 +103,8 @@ class Adoption:
         )
         filters = {
             "tag-key": [PROVIDER_TAG],
+            # A copy of an instance has the other tags, but no stack manages it.
+            f"tag:{STACK_ID_TAG}": ["*"],
             "vpc-id": [self.stack.parameters["VpcId"]],
             **NOT_TERMINATED_FILTER,
         }

@@ -50,6 +50,8 @@ class Stack:
     """The options from ``STACK_OPTION_NAMES`` that are set on the stack."""
     has_termination_protection: bool = False
     """Whether termination protection is enabled, so that AWS refuses to delete the stack."""
+    created_at: float = 0.0
+    """The time of the stack's creation, in seconds since the epoch."""
 
     @property
     def is_changing(self) -> bool:
@@ -144,6 +146,7 @@ def _parse_stack_description(description: Mapping[str, Any]) -> Stack:
         {output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])},
         {name: description[name] for name in STACK_OPTION_NAMES if description.get(name)},
         description.get("EnableTerminationProtection", False),
+        description["CreationTime"].timestamp() if "CreationTime" in description else 0.0,
     )
 
 

@@ -32,7 +32,7 @@ def build_status_document(stack: str, situation: Situation) -> dict[str, Any]:
     )
     document: dict[str, Any] = {}
     if report.state:
-        zones = {instance.address: instance.zone for instance in situation.instances}
+        zones = {instance.address: instance.zone for instance in situation.displayed_instances}
         document = to_dict(report) | {
             "state": DEGRADED if problems and report.state == HEALTHY else report.state,
             "members": [

@@ -1,11 +1,15 @@
-"""Find the EC2 instances of a stack's members."""
+"""Find the EC2 instances of a stack's members, and tell them from instances that only resemble them.
+
+An instance belongs to a stack only if the stack's records name it, or if one of its member stacks has created it. The
+tag ``etcd-resize:provider`` merely narrows the search, because copies of an instance and the members of other stacks
+have it, too.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -15,6 +19,7 @@ from etcd_resize.aws import (
     find_instances,
     parse_tags,
 )
+from etcd_resize.aws.queries import is_from_nested_stack
 from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.report import (
     StoredMember,
@@ -27,41 +32,26 @@ VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 
 
 def list_instances(
-    account: Account, stack: Stack, member: str = "", managed: Iterable[StoredMember] = ()
+    account: Account, stack: Stack, *, managed: Iterable[StoredMember] = (), include_foreign: bool = False
 ) -> list[MemberInstance]:
-    """Return the EC2 instances of all members of the stack, or only those of ``member``.
+    """Return the EC2 instances of the stack's members. A member has two instances while it is being replaced.
 
-    A member has two instances while it is being replaced. Instances are found by the tag ``etcd-resize:provider``.
-    The instances of the ``managed`` members from the health report are always included, even if they have lost the
-    tag or no longer exist.
+    The instances of the ``managed`` members from the health report are always included, even if they have lost their
+    tags or no longer exist. ``include_foreign`` adds the other instances that have the stack's tag.
     """
-    tags = {
-        f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
-        **({"tag:Name": [member]} if member else {}),
-    }
-    by_id = {
-        instance.id: instance for instance in _describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
-    }
-    unmatched = {
-        managed_member.instance: managed_member
-        for managed_member in managed
-        if managed_member.instance not in by_id
-    }
-    if unmatched:
-        for instance in _describe_instances(account, {"instance-id": [*unmatched]}):
-            if managed_member := unmatched.pop(instance.id, None):
-                tagged = instance.state == TERMINATED
-                by_id[instance.id] = replace(
-                    instance,
-                    member=managed_member.name,
-                    address=managed_member.address,
-                    has_provider_tag=tagged,
-                )
-    terminated = [
-        MemberInstance(managed_member.name, managed_member.address, instance_id, TERMINATED)
-        for instance_id, managed_member in unmatched.items()
+    records = {record.instance: record for record in managed}
+    filters = {f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")], **NOT_TERMINATED_FILTER}
+    instances = _describe_instances(account, stack, filters, records)
+    if missing := records.keys() - {instance.id for instance in instances}:
+        instances += _describe_instances(account, stack, {"instance-id": sorted(missing)}, records)
+    instances += [
+        MemberInstance(records[instance_id].name, records[instance_id].address, instance_id, TERMINATED)
+        for instance_id in missing - {instance.id for instance in instances}
     ]
-    return sorted([*by_id.values(), *terminated], key=lambda instance: (instance.member, instance.address))
+    return sorted(
+        (instance for instance in instances if instance.is_own or include_foreign),
+        key=lambda instance: (instance.member, instance.address),
+    )
 
 
 def list_terminating_instances(account: Account, stack: Stack) -> list[MemberInstance]:
@@ -70,36 +60,93 @@ def list_terminating_instances(account: Account, stack: Stack) -> list[MemberIns
         f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
         "instance-state-name": ["shutting-down"],
     }
-    return [*_describe_instances(account, filters)]
+    return [instance for instance in _describe_instances(account, stack, filters, {}) if instance.is_own]
 
 
 def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") -> list[str]:
     """Return the IDs of the instances that CloudFormation created for the stack's members, except terminated ones.
 
-    With ``nested``, return only the instances of the nested stack of that name. The tag ``etcd-resize:provider``
-    cannot identify the instances, because another stack may use the same Lambda functions, and therefore the same
-    tag.
+    With ``nested``, return only the instances of the nested stack of that name.
     """
-    stack_filter = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
+    filters = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
+    descriptions = find_instances(account.client("ec2"), {**filters, **NOT_TERMINATED_FILTER})
     return [
-        instance.id for instance in _describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
+        description["InstanceId"] for description in descriptions if _was_created_by_stack(description, stack)
     ]
 
 
-def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
-    for description in find_instances(account.client("ec2"), filters):
-        name, address = parse_tags(description).get("Name", ""), description.get("PrivateIpAddress", "")
-        yield MemberInstance(
-            name,
-            address,
-            description["InstanceId"],
-            description["State"]["Name"],
-            _get_seconds_since_restart(description),
-            zone=description.get("Placement", {}).get("AvailabilityZone", ""),
-            launched_at=description["LaunchTime"].timestamp(),
-            state_reason=description.get("StateReason", {}).get("Code", ""),
-            state_changed_at=parse_state_transition_time(description.get("StateTransitionReason", "")),
+def list_foreign_instances_at_addresses(
+    account: Account, stack: Stack, managed: Collection[StoredMember]
+) -> list[MemberInstance]:
+    """Return the foreign instances that have taken the address of one of these members, and may be running.
+
+    Such an instance may have been restored from a backup of the member's instance, and may vote in its place. It is
+    returned under the member's name, whatever its tags are.
+    """
+    if not managed:
+        return []
+    filters = {
+        "network-interface.addresses.private-ip-address": [record.address for record in managed],
+        "vpc-id": [stack.parameters["VpcId"]],
+        "instance-state-name": ["pending", "running", "stopping", "shutting-down"],
+    }
+    recorded = {record.instance for record in managed}
+    return [
+        MemberInstance(
+            record.name, record.address, description["InstanceId"], description["State"]["Name"], is_own=False
         )
+        for description in find_instances(account.client("ec2"), filters)
+        if not (description["InstanceId"] in recorded or _was_created_by_stack(description, stack))
+        for record in managed
+        if record.address in _list_private_addresses(description)
+    ]
+
+
+def _describe_instances(
+    account: Account, stack: Stack, filters: Mapping[str, Sequence[str]], records: Mapping[str, StoredMember]
+) -> list[MemberInstance]:
+    """Return the instances that match the filters. ``records`` contains the stored members by instance ID."""
+    return [
+        _parse_instance(description, stack, records.get(description["InstanceId"]))
+        for description in find_instances(account.client("ec2"), filters)
+    ]
+
+
+def _parse_instance(
+    description: Mapping[str, Any], stack: Stack, record: StoredMember | None
+) -> MemberInstance:
+    """Convert a description from DescribeInstances. The record takes precedence over tags, which users can edit."""
+    tags, state = parse_tags(description), description["State"]["Name"]
+    return MemberInstance(
+        record.name if record else tags.get("Name", ""),
+        record.address if record else description.get("PrivateIpAddress", ""),
+        description["InstanceId"],
+        state,
+        _get_seconds_since_restart(description),
+        has_provider_tag=state == TERMINATED or tags.get(PROVIDER_TAG) == stack.get_output("Provider"),
+        zone=description.get("Placement", {}).get("AvailabilityZone", ""),
+        launched_at=description["LaunchTime"].timestamp(),
+        state_reason=description.get("StateReason", {}).get("Code", ""),
+        state_changed_at=parse_state_transition_time(description.get("StateTransitionReason", "")),
+        is_own=bool(record) or _was_created_by_stack(description, stack),
+    )
+
+
+def _was_created_by_stack(description: Mapping[str, Any], stack: Stack) -> bool:
+    """Return whether one of the stack's member stacks has created an instance.
+
+    A deleted stack of the same name may have left protected instances behind, which hold the only copy of its data.
+    Their stacks have names like ours, so only their age tells them apart.
+    """
+    is_older_than_stack = _get_first_launch_time(description).timestamp() < int(stack.created_at)
+    return is_from_nested_stack(description, stack.id) and not is_older_than_stack
+
+
+def _list_private_addresses(description: Mapping[str, Any]) -> list[str]:
+    """Return the private addresses of all network interfaces of an instance."""
+    interfaces = description.get("NetworkInterfaces", ())
+    entries = [entry for interface in interfaces for entry in interface.get("PrivateIpAddresses", ())]
+    return [entry.get("PrivateIpAddress", "") for entry in (description, *entries)]
 
 
 def parse_state_transition_time(reason: str) -> float | None:
@@ -113,14 +160,16 @@ def parse_state_transition_time(reason: str) -> float | None:
     return None
 
 
-def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:
-    """Return the seconds since an instance was stopped and started again, or infinity if it never was.
-
-    A start resets the launch time of the instance, but not the attach time of its volumes.
-    """
-    launch_time = instance["LaunchTime"]
+def _get_first_launch_time(instance: Mapping[str, Any]) -> datetime:
+    """Return when an instance was created. A start resets its launch time, but not the attach time of its volumes."""
     volumes = [device.get("Ebs", {}) for device in instance.get("BlockDeviceMappings", ())]
-    attach_times = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
-    if launch_time - min(attach_times, default=launch_time) < VOLUME_ATTACH_WINDOW:
+    attach_times: list[datetime] = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
+    return min([instance["LaunchTime"], *attach_times])
+
+
+def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:
+    """Return the seconds since an instance was stopped and started again, or infinity if it never was."""
+    launch_time = instance["LaunchTime"]
+    if launch_time - _get_first_launch_time(instance) < VOLUME_ATTACH_WINDOW:
         return float("inf")
     return float((datetime.now(UTC) - launch_time).total_seconds())

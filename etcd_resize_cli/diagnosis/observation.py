@@ -97,12 +97,14 @@ def observe_cluster(
 
     def fetch_instances() -> list[MemberInstance]:
         with suppress(*(AWS_ERRORS if for_scripts else ())):
-            return members.list_instances(account, stack, managed=health.managed)
+            return members.list_instances(account, stack, managed=health.managed, include_foreign=True)
         return []
 
     with ThreadPoolExecutor() as pool:
         instances_future = pool.submit(fetch_instances)
-        layout_future = pool.submit(lambda: survey.prefetch_layout(account, stack, instances_future.result()))
+        layout_future = pool.submit(
+            lambda: survey.prefetch_layout(account, stack, _select_own(instances_future.result()))
+        )
         alarms_future = pool.submit(monitoring.list_firing_alarms, account, stack)
         schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)
         role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
@@ -115,10 +117,10 @@ def observe_cluster(
                 errors.Problem(error.kind, str(error), command=error.command),
             )
     instances, managed = instances_future.result(), health.managed
-    if len(poll_results) > 1 or {managed_member.instance for managed_member in managed} - {
-        instance.id for instance in instances
+    if len(poll_results) > 1 or {(record.instance, record.name) for record in managed} - {
+        (instance.id, instance.member) for instance in _select_own(instances)
     }:
-        # The first list is stale or incomplete.
+        # The first list is stale, or differs from the records, which were not known yet.
         instances = fetch_instances()
     inventory = inventory_future.result() if inventory_future else resource_inventory.Inventory()
     if brief and health.state != HEALTHY:
@@ -131,7 +133,7 @@ def observe_cluster(
         dns_changes = inventory.domain.plan_changes(health)
     situation = Situation(
         health,
-        instances,
+        _select_own(instances),
         stack.status,
         stack.parameters,
         alarms_future.result(),
@@ -142,6 +144,7 @@ def observe_cluster(
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
         name=stack.name,
+        foreign_instances=[instance for instance in instances if not instance.is_own],
         failed_resources=[
             resource.logical_id
             for resource in inventory.resources
@@ -151,6 +154,10 @@ def observe_cluster(
     if ownership.is_disowned(stack.parameters, stack.outputs.get("MemberList", ""), health):
         situation = _complete_disowned_situation(account, stack, situation)
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())
+
+
+def _select_own(instances: list[MemberInstance]) -> list[MemberInstance]:
+    return [instance for instance in instances if instance.is_own]
 
 
 def _complete_disowned_situation(account: Account, stack: Stack, situation: Situation) -> Situation:

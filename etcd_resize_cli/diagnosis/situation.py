@@ -68,6 +68,15 @@ class Situation:
     """Whether the stack has ``ExistingEndpoints``, although the cluster has no members but the stack's own."""
     own_snapshot: str = ""
     """The URI of the latest snapshot of the stack's own members. It is looked up only if a disowned cluster is down."""
+    foreign_instances: Collection[MemberInstance] = ()
+    """The instances that have the stack's tag, but do not belong to it. They must never be changed."""
+
+    @property
+    def displayed_instances(self) -> list[MemberInstance]:
+        """Return the stack's instances, and those of the members that other stacks have added to the cluster."""
+        other_addresses = {member.address for member in self.assessment.members if not member.is_own}
+        others = (instance for instance in self.foreign_instances if instance.address in other_addresses)
+        return [*self.instances, *others]
 
     @property
     def is_changing(self) -> bool:

@@ -38,6 +38,10 @@ class InstanceControl:
         """Return the members' instances, without the terminated ones unless ``managed`` has them."""
         return members.list_instances(self._account, self._stack, managed=managed)
 
+    def list_foreign_instances(self, managed: Collection[StoredMember]) -> list[MemberInstance]:
+        """Return the foreign instances that may be running at the addresses of these members."""
+        return members.list_foreign_instances_at_addresses(self._account, self._stack, managed)
+
     def read_statuses(self, instances: Collection[MemberInstance]) -> dict[MemberInstance, InstanceStatus]:
         """Ask the agent of each instance for its status, through the proxy function."""
         by_identity = {

@@ -24,6 +24,7 @@ from etcd_resize.model.recovery_preview import (
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import (
     HealthReport,
+    StoredMember,
 )
 from etcd_resize.planning.health.assessment import (
     Quorum,
@@ -36,6 +37,7 @@ from etcd_resize.planning.recovery.fencing import (
 from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery.sources import (
     check_unknown_data_is_given_up,
+    find_current_members,
     find_members_with_unknown_data,
     indicates_damaged_data,
     may_indicate_damaged_data,
@@ -389,21 +391,31 @@ class Recovery:
     def _accept_unstopped_instances(self, unstopped: Collection[MemberInstance]) -> None:
         """Let the recovery go on although these instances may still run, or raise CommandError if that is unsafe.
 
-        Instances that are still shutting down count, too. Those that an earlier recovery has abandoned do not, because
-        they belong to an even older cluster.
+        Instances that are still shutting down count, too, and so do foreign instances at the members' addresses, which
+        are never stopped. Those that an earlier recovery has abandoned do not count, because they belong to an even
+        older cluster.
         """
         operations = self._operations
         self._unstopped_instances = []
-        if not (unstopped := [*unstopped, *operations.instances.wait_for_terminations()]):
-            return
-        state = operations.read_state()
+        unstopped, state = (
+            [*unstopped, *operations.instances.wait_for_terminations()],
+            operations.read_state(),
+        )
         earlier = list_instances_to_fence(state)
-        if names := {instance.id: instance.member for instance in unstopped if instance.id not in earlier}:
+        names = {instance.id: instance.member for instance in unstopped if instance.id not in earlier}
+        records = [
+            StoredMember(managed.name, managed.identity.address, managed.instance)
+            for managed in find_current_members(state)
+        ]
+        foreign = {
+            instance.id: instance.member for instance in operations.instances.list_foreign_instances(records)
+        }
+        if names or foreign:
             health, size = operations.fetch_health_report(), int(operations.stack.parameters["ClusterSize"])
             voters = 0 if health.recovering else sum(not member.learner for member in health.members)
             old_size = min(voters or compute_min_voter_count(state), size)
             try:
-                self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon))
+                self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon, foreign))
             except Refused as reason:
                 raise CommandError(reason.full_message) from reason
         operations.instances.permit_automatic_stop(unstopped)

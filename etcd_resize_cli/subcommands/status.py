@@ -103,7 +103,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
         print(*filter(None, (reasons, failure_report.describe_disabled_rollback(stack))), sep="\n")
     if stack.has_cluster:
-        print("", *summary.format_member_table(situation.report, situation.instances), sep="\n")
+        print("", *summary.format_member_table(situation.report, situation.displayed_instances), sep="\n")
         notes = (
             summary.format_snapshot_copy_age(situation.report),
             v2_keys.describe_snapshot_gap(situation.report),

@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 
 from playground.server import parts
 from playground.server.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
+from playground.server.ec2 import check_no_reserved_tags
 from playground.server.graph import CancellationToken, Graph, walk_graph
 from playground.server.kinds import Failed, HandlerRegistry, PendingUpdate, ResourceRequest, ResourceResult
 from playground.server.stack import REVISION_KEYS, Record, Revision, Stack
@@ -172,6 +173,8 @@ class Deployment:
         failure raises an exception.
         """
         properties, dynamic_values = self._new_revision.resolve_properties(logical_id, change.old)
+        if change.type.startswith("AWS::EC2::"):
+            check_no_reserved_tags(str(tag.get("Key")) for tag in properties.get("Tags") or ())
         handler = self._registry.get_handler(change.type)
         request = self._build_request(
             logical_id, change.type, self._new_revision.add_stack_tags(logical_id, change.type, properties)

@@ -11,7 +11,8 @@ import ipaddress
 import math
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -57,6 +58,7 @@ REPLACING_PROPERTIES = {
 INSTANCE_FIELD_BY_FILTER = {
     "instance-id": "InstanceId",
     "private-ip-address": "PrivateIpAddress",
+    "network-interface.addresses.private-ip-address": "PrivateIpAddress",
     "vpc-id": "VpcId",
 }
 """The filters of DescribeInstances that ministack ignores, and the fields that they compare."""
@@ -176,6 +178,10 @@ class Ec2:
                 _describe_images(parameters, original_actions["DescribeImages"])
             ),
             "DescribeInstanceTypes": _describe_instance_types,
+            **{
+                action: _translate_ec2_errors(partial(_refuse_reserved_tags, original_actions[action]))
+                for action in ("CreateTags", "DeleteTags", "RunInstances")
+            },
             "DescribeAvailabilityZones": lambda parameters: self._mark_impaired_zones(
                 original_actions["DescribeAvailabilityZones"](parameters)
             ),
@@ -445,8 +451,7 @@ class Ec2:
             "AttachTime": instance["LaunchTime"],
         }
         _apply_block_device_mappings(instance, properties.get("BlockDeviceMappings") or [])
-        stack_tag = {"Key": "aws:cloudformation:stack-name", "Value": stack}
-        ec2._tags[instance_id] = [*(properties.get("Tags") or []), stack_tag]
+        ec2._tags[instance_id] = list(properties.get("Tags") or [])
         instance["Placement"]["AvailabilityZone"] = interface["AvailabilityZone"]
         placement = _build_placement(properties, interface["AvailabilityZone"])
         self._zones.register_instance(instance_id, placement)
@@ -534,8 +539,7 @@ class Ec2:
             if old.get(attribute) != properties.get(attribute):
                 self._protect(instance, attribute, protected=_parse_bool(properties.get(attribute)))
         instance["InstanceType"] = properties.get("InstanceType", instance["InstanceType"])
-        aws_tags = [tag for tag in ec2._tags[physical] if tag["Key"].startswith("aws:")]
-        ec2._tags[physical] = [*(properties.get("Tags") or []), *aws_tags]
+        ec2._tags[physical] = list(properties.get("Tags") or [])
         return physical, _build_instance_getatt_values(instance)
 
     def delete_instance(self, physical: str, _properties: Record) -> None:
@@ -808,6 +812,22 @@ def _describe_instances(
         {name: value for name, value in parameters.items() if not name.startswith("InstanceId")}
         | id_parameters
     )
+
+
+def check_no_reserved_tags(keys: Iterable[str]) -> None:
+    """Raise Ec2Error if one of a user's tag keys has the prefix ``aws:``, which only AWS may set or remove."""
+    if any(key.lower().startswith("aws:") for key in keys):
+        raise Ec2Error("InvalidParameterValue", "Tag keys starting with 'aws:' are reserved for internal use")
+
+
+def _refuse_reserved_tags(
+    original_action: Callable[[Parameters], Response], parameters: Parameters
+) -> Response:
+    """Pass a request on to ``original_action``, unless it sets or removes a reserved tag."""
+    check_no_reserved_tags(
+        values[0] for name, values in parameters.items() if re.search(r"\bTag\.\d+\.Key$", name)
+    )
+    return original_action(parameters)
 
 
 def _add_state_reasons(body: bytes) -> bytes:

@@ -27,6 +27,8 @@ CLIENT_CONFIG = Config(
 
 PROVIDER_TAG = "etcd-resize:provider"
 """The tag that an instance must have before the stack's functions are permitted to change it."""
+STACK_ID_TAG = "aws:cloudformation:stack-id"
+"""The tag that CloudFormation puts on its resources. Only AWS can set it, so a copy of an instance never has ours."""
 NOT_TERMINATED_FILTER = {"instance-state-name": ("pending", "running", "stopping", "stopped")}
 """The DescribeInstances filter for instances that are not terminated."""
 

@@ -15,6 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import (
     CLIENT_CONFIG,
     PROVIDER_TAG,
+    STACK_ID_TAG,
     find_instances,
     get_error_code,
     lazy_client,
@@ -22,7 +23,7 @@ from etcd_resize.aws import (
     parse_tags,
     translate_aws_errors,
 )
-from etcd_resize.aws.queries import parse_image
+from etcd_resize.aws.queries import is_from_nested_stack, parse_image
 from etcd_resize.errors import RETRY_LATER_REMEDY, NoCapacity, Refused
 from etcd_resize.model.instances import (
     FAILED_ZONE_STATES,
@@ -32,13 +33,10 @@ from etcd_resize.model.instances import (
     ImageDescription,
 )
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.records import is_nested_stack
 from etcd_resize.model.text import format_command
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
-_STACK_ID_TAG = "aws:cloudformation:stack-id"
-"""The tag that CloudFormation puts on its resources. Only AWS can set it."""
 _RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
 """The scheduled events after which an instance stays down. After all other events, it runs again."""
 _MAX_CONSOLE_LINE_LENGTH = 200
@@ -75,7 +73,7 @@ class Instances:
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
             raise Refused(text, "undo the change of its network interface")
-        if not any(is_nested_stack(stack_id, _get_stack_id(description)) for description in descriptions):
+        if not any(is_from_nested_stack(description, stack_id) for description in descriptions):
             text = f"{name} should run on {instance}, but this stack did not create that instance"
             raise Refused(text, "let only CloudFormation invoke the function")
 
@@ -85,7 +83,8 @@ class Instances:
         The instances are found by their tag with ``provider``, the ARN of the Lambda function that manages them.
         """
         with translate_aws_errors("look up the instances"):
-            return {*map(_get_stack_id, find_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))}
+            descriptions = find_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
+        return {parse_tags(description).get(STACK_ID_TAG, "") for description in descriptions}
 
     def protect(self, instance: str) -> None:
         """Turn on the stop and termination protection of an instance, unless it is already terminated."""
@@ -237,11 +236,6 @@ def _is_terminated(description: Mapping[str, Any]) -> bool:
 
 def _is_stopping(description: Mapping[str, Any]) -> bool:
     return bool(description.get("State", {}).get("Name") == "stopping")
-
-
-def _get_stack_id(description: Mapping[str, Any]) -> str:
-    """Return the ID of the stack that created the instance, or an empty string if the tag is missing."""
-    return parse_tags(description).get(_STACK_ID_TAG, "")
 
 
 def _is_instance_not_found(error: Refused) -> bool:

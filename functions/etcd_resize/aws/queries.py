@@ -12,10 +12,11 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import paginate
+from etcd_resize.aws import STACK_ID_TAG, paginate, parse_tags
 from etcd_resize.errors import Refused
 from etcd_resize.model.dns import DnsRecord, get_record_key
 from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.records import is_nested_stack
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
@@ -60,6 +61,15 @@ def list_stack_resources(cloudformation: Any, stack: str) -> list[Mapping[str, A
     """Return the resources that a stack currently has, in the format of ListStackResources."""
     summaries = paginate(cloudformation, "list_stack_resources", "StackResourceSummaries", StackName=stack)
     return [resource for resource in summaries if resource["ResourceStatus"] not in _DELETED_STATUSES]
+
+
+def is_from_nested_stack(instance: Mapping[str, Any], stack_id: str) -> bool:
+    """Return whether a stack that is nested in ``stack_id`` has created an instance, even if that stack is deleted.
+
+    ``instance`` is a description from DescribeInstances. Its other tags prove nothing, because AWS Backup and the
+    console's "Launch more like this" copy them.
+    """
+    return is_nested_stack(stack_id, parse_tags(instance).get(STACK_ID_TAG, ""))
 
 
 def extract_password(text: str, key: str, name: str) -> str:

@@ -14,6 +14,7 @@ from etcd_resize.aws import (
     parse_tags,
     translate_aws_errors,
 )
+from etcd_resize.aws.queries import is_from_nested_stack
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.planning.vpc import (
     CreateEndpoint,
@@ -33,20 +34,18 @@ class NetworkInterfaces:
 
     _ec2 = lazy_client("ec2")
 
-    def has_member_instances(self, provider: str) -> bool:
-        """Return whether the Lambda function with the ARN ``provider`` still manages any EC2 instance.
+    def has_member_instances(self, provider: str, stack_id: str) -> bool:
+        """Return whether the stack has an instance that is not terminated. ``provider`` is the ARN of its function."""
+        return bool(self._find_member_instances(provider, stack_id))
 
-        The instances are found by their tag. Terminated instances are ignored.
-        """
-        return bool(_find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))
-
-    def find_member_vpcs(self, provider: str) -> set[str]:
-        """Return the VPC IDs of the instances that are tagged with the Lambda ARN ``provider``.
-
-        Terminated instances are ignored.
-        """
-        members = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
+    def find_member_vpcs(self, provider: str, stack_id: str) -> set[str]:
+        """Return the VPC IDs of the stack's instances, except for the terminated ones."""
+        members = self._find_member_instances(provider, stack_id)
         return {member["VpcId"] for member in members if member.get("VpcId")}
+
+    def _find_member_instances(self, provider: str, stack_id: str) -> list[dict[str, Any]]:
+        tagged = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
+        return [instance for instance in tagged if is_from_nested_stack(instance, stack_id)]
 
     def find_provider_function_arns(self, members: Mapping[str, str]) -> set[str]:
         """Return the ARNs of the Lambda functions that manage these members, from the tags of their instances.

@@ -117,7 +117,7 @@ def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
     The result is None if the stack has no instances, or if they run in the requested VPC. A stack of release 0.6 or
     earlier has no guard yet, and the update that adds the guard may also change ``VpcId``.
     """
-    vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider))
+    vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider, stack))
     if not vpcs or requested in vpcs:
         return None
     # A new stack has no security group yet. Then these instances were left by a deleted stack of the same name.
@@ -186,7 +186,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     markers = properties["Markers"]
     if not physical_id:
         has_members = retry_while_refused(
-            lambda: NetworkInterfaces().has_member_instances(properties["Provider"])
+            lambda: NetworkInterfaces().has_member_instances(properties["Provider"], request["StackId"])
         )
         physical_id = LEGACY_ID_PREFIX + ",".join(markers) if has_members else NEW_STACK_ID
         if physical_id == NEW_STACK_ID and not properties["PublicAddresses"]:

@@ -64,6 +64,9 @@ class MemberInstance:
     """EC2's code for the last change of the state, such as ``Server.InsufficientInstanceCapacity``."""
     state_changed_at: float | None = None
     """The time at which a stop or a termination was requested, in seconds since the epoch, or None if it is unknown."""
+    is_own: bool = True
+    """Whether the stack's records name the instance, or one of its member stacks has created it. No other instance may
+    be changed."""
 
     @property
     def label(self) -> str:

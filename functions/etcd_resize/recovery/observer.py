@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
-from etcd_resize.model.instance_status import READY
+from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.text import format_command
@@ -42,6 +44,7 @@ class RecoveryObserver:
 
     _stack: Stack
     _preparation: DataPreparation
+    _termination_cache: dict[str, bool] = field(default_factory=dict)
 
     def observe_and_check_recoverable(self, state: State) -> Observation:
         """Observe the cluster and its instances, and raise Refused if a repair or restore is impossible.
@@ -73,6 +76,10 @@ class RecoveryObserver:
         services = self._stack.services
         reported = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
         statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
+        for managed in state.members:
+            # The agent that answers in place of a terminated instance runs on a foreign one, and gets no command.
+            if statuses[managed.identity].state != UNREACHABLE and self._is_terminated(managed.instance):
+                statuses[managed.identity] = InstanceStatus()
         ec2_statuses = {
             managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance)
             for managed in state.members
@@ -83,6 +90,17 @@ class RecoveryObserver:
             for instance, status in ec2_statuses.items()
         }
         return SurvivingMembers(state.members, statuses, ec2_states)
+
+    def _is_terminated(self, instance: str) -> bool:
+        """Return whether EC2 is known to have finished terminating an instance. Each instance is looked up once."""
+        if instance and instance not in self._termination_cache:
+            self._termination_cache[instance] = False
+            with suppress(
+                Refused
+            ):  # An outage of EC2's API must not block a recovery whose agents all respond.
+                status = self._stack.services.instances.get_state_and_scheduled_stop(instance)
+                self._termination_cache[instance] = status.state == TERMINATED and not status.is_shutting_down
+        return self._termination_cache.get(instance, False)
 
     def _read_view_and_check_no_foreign_members(self, state: State) -> ClusterView | None:
         """Read the cluster's members and health, and raise Refused if some members are outside this stack.

@@ -14,7 +14,7 @@ from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_repair
 
-STACK = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {})
+STACK = Stack("etcd", "arn:stack/etcd/1", "UPDATE_COMPLETE", {}, {})
 WITH_BUCKET = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
 NOW = datetime.now(UTC)
 EVENT = {"StackId": STACK.id, "StackName": STACK.name, "EventId": "1", "Timestamp": NOW}
@@ -54,6 +54,8 @@ def test_a_bucket_that_was_never_created_is_not_reported_as_left() -> None:
 
 def test_a_pending_instance_is_listed_before_its_volume_is_attached() -> None:
     pending = {"InstanceId": "i-1", "State": {"Name": "pending"}, "LaunchTime": NOW}
+    nested = f"{STACK.id.partition('/')[0]}/{STACK.name}-Member1-ABCDEF123456/1"
+    pending["Tags"] = [{"Key": "aws:cloudformation:stack-id", "Value": nested}]
     page = {"Reservations": [{"Instances": [{**pending, "BlockDeviceMappings": [{"Ebs": {}}, {}]}]}]}
     assert members.list_owned_instance_ids(build_account(page), STACK) == ["i-1"]
 

@@ -11,6 +11,7 @@ from botocore.exceptions import WaiterError
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
+from etcd_resize.model.instance_status import READY, InstanceStatus
 from etcd_resize.model.instances import TERMINATED, Ec2Status, MemberInstance
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
 from etcd_resize.planning.recovery.fencing import (
@@ -33,7 +34,11 @@ from tests.support.fakes.recovery_steps import (
     get_instance,
     interrupt_restore,
 )
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.simulated_recovery import (
+    SimulatedInstanceControl,
+    SimulatedOperations,
+    SimulatedStack,
+)
 from tests.support.fakes.situations import parse_situation
 
 
@@ -255,3 +260,34 @@ def test_an_instance_whose_member_has_rejoined_is_forgotten_unless_the_recovery_
     state = replace(world.state, recovery=recovery)
     assert prune_unstopped_instances(state, ()).unstopped_instances == (get_instance(world, 3),)
     assert prune_unstopped_instances(replace(state, checkpoint=RecoveryCheckpoint()), ()) == recovery
+
+
+@pytest.mark.parametrize(("numbers", "abandon"), [((2,), ()), ((2, 3), ("etcd-2", "etcd-3"))])
+def test_foreign_instances_at_the_addresses_of_voters_count_but_get_no_tag_and_no_command(
+    monkeypatch: pytest.MonkeyPatch, numbers: tuple[int, ...], abandon: tuple[str, ...]
+) -> None:
+    world = create_stack(3)
+    copies = [MemberInstance(f"etcd-{number}", "", f"i-copy{number}", "running") for number in numbers]
+    addresses = {get_host(world, number).machine.identity.address for number in numbers}
+    for number in (2, 3):
+        world.destroy(get_instance(world, number))
+    get_statuses, tagged = world.get_statuses, list[MemberInstance]()
+    monkeypatch.setattr(
+        world,
+        "get_statuses",
+        lambda identities: {
+            identity: InstanceStatus(READY, joined=True) if identity.address in addresses else status
+            for identity, status in get_statuses(identities).items()
+        },
+    )
+    monkeypatch.setattr(SimulatedInstanceControl, "list_foreign_instances", lambda *_: copies)
+    monkeypatch.setattr(
+        SimulatedInstanceControl, "permit_automatic_stop", lambda _, chosen: tagged.extend(chosen)
+    )
+    if abandon:
+        with pytest.raises(
+            CommandError, match=r"two clusters.*you have stopped i-copy2.*--abandon etcd-2,etcd-3$"
+        ):
+            run_repair(world)
+    assert "The stack never stops i-copy2" in run_repair(world, *abandon)
+    assert (count_writes(world), tagged, world.state.recovery.unstopped_instances) == (2, [], ())

@@ -14,7 +14,7 @@ class FakeEc2:
     def __init__(self, *, members: bool = False) -> None:
         self.members, self.public = members, True
 
-    def has_member_instances(self, _: str) -> bool:
+    def has_member_instances(self, *_: str) -> bool:
         return self.members
 
     def has_public_ip_on_launch(self, _: str) -> bool:

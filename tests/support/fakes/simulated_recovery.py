@@ -367,6 +367,9 @@ class SimulatedInstanceControl(InstanceControl):
             for instance, host in self._world.hosts.items()
         ]
 
+    def list_foreign_instances(self, managed: Collection[StoredMember]) -> list[MemberInstance]:
+        return []
+
     def read_statuses(self, instances: Collection[MemberInstance]) -> dict[MemberInstance, InstanceStatus]:
         identities = {
             instance: Identity("etcd", instance.member, instance.address, self._world.tls)

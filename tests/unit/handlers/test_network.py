@@ -115,7 +115,7 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
     refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
 
     class ThrottledEc2(FakeEc2):
-        def has_member_instances(self, _: str) -> bool:
+        def has_member_instances(self, *_: str) -> bool:
             if refusals:
                 raise refusals.pop()
             return True

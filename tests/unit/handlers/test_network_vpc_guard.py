@@ -21,7 +21,7 @@ def build_request(action: str, vpc: str) -> dict[str, Any]:
 
 
 def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda _: vpcs))
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda *_: vpcs))
     monkeypatch.setattr(network, "Stacks", lambda: Mock(list_resources=lambda _: resources))
 
 

@@ -41,25 +41,39 @@ def compute_min_voter_count(state: State) -> int:
 
 
 def check_recovery_can_leave_running(
-    unstopped: Mapping[str, str], old_size: int, abandoned: Collection[str]
+    unstopped: Mapping[str, str],
+    old_size: int,
+    abandoned: Collection[str],
+    foreign: Mapping[str, str] | None = None,
 ) -> str:
-    """Return the warning about instances that EC2 cannot stop, or raise Refused if the recovery must not go on.
+    """Return the warning about instances that a recovery leaves running, or raise Refused if it must not go on.
 
-    ``unstopped`` maps the ID of each such instance to the name of its member. ``old_size`` is the smallest number of
-    voters that the old cluster can have. ``abandoned`` contains the member names and the instance IDs that the user
+    ``unstopped`` maps the ID of each instance that EC2 cannot stop to the name of its member. ``foreign`` does the same
+    for the instances that have a member's address, but do not belong to the stack. ``old_size`` is the smallest number
+    of voters that the old cluster can have. ``abandoned`` contains the member names and the instance IDs that the user
     has given with ``--abandon``.
     """
-    labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
-    cause = f"EC2 cannot stop {labels}, so etcd may still run there"
-    promise = "They are stopped as soon as EC2 allows it, and etcd-resize status warns until then."
-    if len(unstopped) < compute_quorum_size(old_size):
-        return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {promise}"
-    if all(instance in abandoned or member in abandoned for instance, member in unstopped.items()):
-        return f"{cause}. {TWO_CLUSTERS_RISK}. You have accepted this with --abandon. {promise}"
+    causes, outlooks, conditions = [], [], []
+    if unstopped:
+        labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
+        causes.append(f"EC2 cannot stop {labels}, so etcd may still run there")
+        outlooks.append("They are stopped as soon as EC2 allows it, and etcd-resize status warns until then.")
+        conditions.append("their availability zone works")
+    for instance, member in (foreign or {}).items():
+        causes.append(
+            f"{instance} has the address of {member}, but is not of this stack, and may run a copy of it"
+        )
+        outlooks.append(f"The stack never stops {instance}, so stop it yourself if it runs etcd.")
+        conditions.append(f"you have stopped {instance}")
+    running, cause, outlook = {**unstopped, **(foreign or {})}, ". ".join(causes), " ".join(outlooks)
+    if len(running) < compute_quorum_size(old_size):
+        return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {outlook}"
+    if all(instance in abandoned or member in abandoned for instance, member in running.items()):
+        return f"{cause}. {TWO_CLUSTERS_RISK}. You have accepted this with --abandon. {outlook}"
     raise Refused(
         f"{cause}. {TWO_CLUSTERS_RISK}. Nothing was rebuilt",
-        "run this again when their availability zone works, and no data is lost. To accept the risk instead, add"
-        f" --abandon {','.join(sorted({*unstopped.values()}))}",
+        f"run this again when {' and '.join(conditions)}, and no data is lost. To accept the risk instead, add"
+        f" --abandon {','.join(sorted({*running.values()}))}",
     )
 
 

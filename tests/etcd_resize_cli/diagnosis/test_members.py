@@ -1,0 +1,158 @@
+"""Test which instances count as those of a stack."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from fnmatch import fnmatchcase
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags, parse_tags
+from etcd_resize.aws.vpc import NetworkInterfaces
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.situation import Situation
+
+ARN = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
+CREATED_AT = datetime(2026, 1, 1, tzinfo=UTC)
+STACK = Stack(
+    "etcd",
+    ARN.format("etcd"),
+    "UPDATE_COMPLETE",
+    {"VpcId": "vpc-1"},
+    {"Provider": "arn:provider"},
+    created_at=CREATED_AT.timestamp(),
+)
+RECORD = StoredMember("etcd-1", "10.0.0.1", "i-own")
+
+
+def describe_instance(instance_id: str, stack: str, **fields: Any) -> dict[str, Any]:
+    """Describe an instance that has the tags of the member etcd-1, and that ``stack`` has created, if any."""
+    tags = {"Name": "etcd-1", PROVIDER_TAG: "arn:provider"}
+    if stack:
+        tags |= {STACK_ID_TAG: ARN.format(stack), "aws:cloudformation:stack-name": stack}
+    return {
+        "InstanceId": instance_id,
+        "State": {"Name": "running"},
+        "LaunchTime": CREATED_AT + timedelta(hours=1),
+        "PrivateIpAddress": "10.0.0.9",
+        "VpcId": "vpc-1",
+        "Tags": format_tags(tags),
+        **fields,
+    }
+
+
+def build_account(*descriptions: dict[str, Any]) -> Mock:
+    """Return an account whose EC2 has these instances, and applies the filters of DescribeInstances."""
+
+    def matches(description: dict[str, Any], name: str, patterns: list[str]) -> bool:
+        interfaces = description.get("NetworkInterfaces", [{"PrivateIpAddresses": [description]}])
+        values = {
+            "instance-id": [description["InstanceId"]],
+            "instance-state-name": [description["State"]["Name"]],
+            "vpc-id": [description["VpcId"]],
+            "network-interface.addresses.private-ip-address": [
+                entry["PrivateIpAddress"]
+                for interface in interfaces
+                for entry in interface["PrivateIpAddresses"]
+            ],
+            **{f"tag:{key}": [value] for key, value in parse_tags(description).items()},
+        }
+        return any(fnmatchcase(value, pattern) for value in values.get(name, ()) for pattern in patterns)
+
+    def paginate(**query: Any) -> Iterator[dict[str, Any]]:
+        for description in descriptions:
+            if all(matches(description, entry["Name"], entry["Values"]) for entry in query["Filters"]):
+                yield {"Reservations": [{"Instances": [description]}]}
+
+    account = Mock()
+    account.client().get_paginator().paginate = paginate
+    return account
+
+
+OWN = describe_instance("i-own", "etcd-Member1-ABCDEF123456", PrivateIpAddress=RECORD.address)
+FOREIGN_INSTANCES = {
+    "restored by AWS Backup": describe_instance("i-foreign", ""),
+    "copied in another stack": describe_instance("i-foreign", "copy"),
+    "member of a stack that shares the functions": describe_instance(
+        "i-foreign", "extra-Member-ABCDEF123456"
+    ),
+    "member of a stack with a longer name": describe_instance(
+        "i-foreign", "etcd-Members-Member1-ABCDEF123456"
+    ),
+    "left by an earlier stack of this name, and started again": describe_instance(
+        "i-foreign",
+        "etcd-Member1-OLDOLD123456",
+        BlockDeviceMappings=[{"Ebs": {"AttachTime": CREATED_AT - timedelta(days=1)}}],
+    ),
+}
+
+
+@pytest.mark.parametrize("foreign", FOREIGN_INSTANCES.values(), ids=FOREIGN_INSTANCES)
+def test_instance_with_the_tags_of_a_member_does_not_belong_to_the_stack(foreign: dict[str, Any]) -> None:
+    account = build_account(OWN, foreign)
+    assert [instance.id for instance in members.list_instances(account, STACK)] == ["i-own"]
+    assert members.list_owned_instance_ids(account, STACK) == ["i-own"]
+    account = build_account(*({**entry, "State": {"Name": "shutting-down"}} for entry in (OWN, foreign)))
+    assert [instance.id for instance in members.list_terminating_instances(account, STACK)] == ["i-own"]
+
+
+@pytest.mark.parametrize("tags", [{}, {"Name": "renamed", PROVIDER_TAG: "arn:provider"}])
+def test_recorded_instance_belongs_to_its_member_whatever_its_tags_are(tags: dict[str, str]) -> None:
+    account = build_account({**OWN, "Tags": format_tags(tags)})
+    (instance,) = members.list_instances(account, STACK, managed=[RECORD])
+    assert (instance.label, instance.has_provider_tag) == ("etcd-1 (i-own)", bool(tags))
+    assert members.list_foreign_instances_at_addresses(account, STACK, [RECORD]) == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "may_vote"),
+    [
+        ({}, True),
+        ({"Tags": []}, True),
+        (
+            {
+                "PrivateIpAddress": "10.0.0.9",
+                "NetworkInterfaces": [{"PrivateIpAddresses": [{"PrivateIpAddress": RECORD.address}]}],
+            },
+            True,
+        ),
+        ({"PrivateIpAddress": "10.0.0.9"}, False),
+        ({"VpcId": "vpc-2"}, False),
+        ({"State": {"Name": "stopped"}}, False),
+    ],
+)
+def test_foreign_instance_counts_only_if_it_can_answer_at_the_address_of_a_member(
+    fields: dict[str, Any], *, may_vote: bool
+) -> None:
+    account = build_account(describe_instance("i-foreign", "", PrivateIpAddress=RECORD.address) | fields)
+    foreign = members.list_foreign_instances_at_addresses(account, STACK, [RECORD])
+    assert [instance.label for instance in foreign] == ["etcd-1 (i-foreign)"] * may_vote
+    (own,) = members.list_instances(account, STACK, managed=[RECORD])
+    assert (own.id, own.is_terminated) == ("i-own", True)
+
+
+def test_status_shows_the_instance_of_another_stack_s_member_but_no_copy() -> None:
+    reported = (
+        ReportedMember(id="1", endpoint="https://10.0.0.1:2379"),
+        ReportedMember(id="2", endpoint="https://10.0.0.2:2379"),
+    )
+    foreign = [
+        MemberInstance("etcd-1", f"10.0.0.{number}", f"i-{number}", "running", is_own=False)
+        for number in (1, 2, 3)
+    ]
+    situation = Situation(HealthReport(members=reported, managed=(RECORD,)), foreign_instances=foreign)
+    assert [instance.id for instance in situation.displayed_instances] == ["i-2"]
+
+
+def test_copy_does_not_make_the_network_function_take_a_new_stack_for_an_existing_one() -> None:
+    interfaces, copy = NetworkInterfaces(), describe_instance("i-foreign", "", VpcId="vpc-2")
+    interfaces._ec2 = build_account(copy).client()
+    assert not interfaces.has_member_instances("arn:provider", STACK.id)
+    interfaces._ec2 = build_account(OWN, copy).client()
+    assert interfaces.find_member_vpcs("arn:provider", STACK.id) == {"vpc-1"}
