@@ -10,6 +10,8 @@ from dataclasses import replace
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize import errors
+from etcd_resize.aws.queries import fetch_console_output
+from etcd_resize.model.console import find_failure_line
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.report import (
     HEALTHY,
@@ -20,7 +22,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.health.slowness import assess_slowness
-from etcd_resize_cli.cloud import dns_records, monitoring, resource_inventory
+from etcd_resize_cli.cloud import denials, dns_records, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
@@ -151,9 +153,37 @@ def observe_cluster(
             if resource.status == "UPDATE_FAILED" and resource.type.startswith("Custom::Etcd")
         ],
     )
+    if not (brief or situation.is_healthy):
+        situation = replace(situation, console_failures=_fetch_console_failures(account, situation))
     if ownership.is_disowned(stack.parameters, stack.outputs.get("MemberList", ""), health):
         situation = _complete_disowned_situation(account, stack, situation)
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())
+
+
+def _fetch_console_failures(account: Account, situation: Situation) -> dict[str, str]:
+    """Return the failure on the console of each running instance on which neither etcd nor the agent works.
+
+    After an error of the file system or the kernel, no program starts, so only the console has the evidence.
+    """
+
+    def fetch_failure(instance: MemberInstance) -> str:
+        try:
+            return find_failure_line(fetch_console_output(account.client("ec2"), instance.id))
+        except (BotoCoreError, ClientError) as error:  # The read-only policy does not allow this call.
+            denials.dismiss(error)
+            return ""
+
+    silent = [
+        member.instance
+        for member in situation.assessment.members
+        if member.instance
+        and member.instance.state == "running"
+        and not member.is_responding
+        and member.figures.data_lost is None  # An agent that works always knows this.
+    ]
+    with ThreadPoolExecutor() as pool:
+        lines = zip(silent, pool.map(fetch_failure, silent), strict=True)
+        return {instance.member: line for instance, line in lines if line}
 
 
 def _select_own(instances: list[MemberInstance]) -> list[MemberInstance]:

@@ -28,7 +28,7 @@ from etcd_resize_cli.diagnosis.situation import Situation
 
 CHECKED_KINDS = {
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "partition",
-    "downgrade", "capacity", "out-of-memory", "open-files", "join",
+    "downgrade", "capacity", "out-of-memory", "open-files", "join", "deleted-files",
 }  # fmt: skip
 """The kinds of problems that the checks describe in more detail than the health report does."""
 NOTICE_KINDS = {"automatic", "slow-fsync", "options"}
@@ -74,6 +74,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
         yield from _check_availability(situation)
     resource_findings = [*map(Finding.from_problem, situation.resource_problems)]
     yield from (finding for finding in resource_findings if finding.kind != "obsolete-dns")
+    yield from database.check_deleted_files(situation)
     # A rule for clients may have been deleted on purpose, so it must not hide the command that repairs the cluster.
     if situation.is_healthy:
         yield from network.check_client_rules(situation)
@@ -122,6 +123,7 @@ def _check_availability(situation: Situation) -> Iterator[Finding]:
     yield from leading_causes
     yield from quorum.check_quorum(situation)
     yield from (cause for cause in causes if cause not in leading_causes)
+    yield from members.check_consoles(situation)
     yield from quorum.check_hidden_voters(situation)
 
 

@@ -70,6 +70,8 @@ class Situation:
     """The URI of the latest snapshot of the stack's own members. It is looked up only if a disowned cluster is down."""
     foreign_instances: Collection[MemberInstance] = ()
     """The instances that have the stack's tag, but do not belong to it. They must never be changed."""
+    console_failures: Mapping[str, str] = field(default_factory=dict)
+    """The failure that the console of each silent instance shows, by the name of its member."""
 
     @property
     def displayed_instances(self) -> list[MemberInstance]:

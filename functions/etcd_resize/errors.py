@@ -23,7 +23,7 @@ ProblemKind = Literal[
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
     "missing", "invalid", "refused", "client", "revocation", "patroni-paused",
     "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
-    "permissions",
+    "permissions", "deleted-files", "overload", "console",
     "flapping", "downgrade", "starting", "stopped", "unknown",
     "zone", "capacity", "unfenced", "cpu", "security-group", "join", "options", "disowned", "unbuilt",
     "obsolete-dns",

@@ -272,7 +272,7 @@ def test_missing_instance_can_be_unprotected_but_not_protected(aws: Playground) 
     instances, removed = Instances(), "i-0123456789abcdef0"
     instances.unprotect(removed)
     assert not instances.is_protected(removed)
-    assert instances.read_last_console_line(removed) == ""
+    assert instances.read_console_line(removed) == ""
     with pytest.raises(
         Refused, match=rf"cannot turn on the termination protection of {removed}: InvalidInstanceID\.NotFound"
     ):

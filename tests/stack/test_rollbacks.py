@@ -46,8 +46,7 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
     assert silent.status == "UPDATE_ROLLBACK_COMPLETE"
     assert silent.reason.startswith("seventh-2 does not answer yet")
     assert (
-        f"the last line of seventh-2's console is: {KERNEL_PANIC_MESSAGE}: check that the image boots"
-        in silent.reason
+        f"the console of seventh-2 shows: {KERNEL_PANIC_MESSAGE}: check that the image boots" in silent.reason
     )
     assert (world.read_membership_changes_from_etcd_log(), world.fingerprint_machines()) == (members, before)
 

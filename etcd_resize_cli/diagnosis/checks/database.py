@@ -1,4 +1,4 @@
-"""Check for databases that are corrupt, full or nearly full."""
+"""Check for databases that are corrupt, deleted, full or nearly full."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Subcommand,
 )
 from etcd_resize_cli.diagnosis.checks import load
+from etcd_resize_cli.diagnosis.checks.stack import RECENT_SNAPSHOT_SECONDS
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -29,6 +30,22 @@ MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
 
 The value is below ``NEARLY_FULL_FRACTION``, so that the alarm clears.
 """
+
+
+def check_deleted_files(situation: Situation) -> Iterator[Finding]:
+    """Report the members whose files were deleted under a running etcd.
+
+    If they cannot be replaced yet, only a snapshot is advised. Once that exists, the finding has no command, so that
+    the one which removes the obstacle comes next.
+    """
+    names = tuple(member.name for member in situation.assessment.members if member.figures.deleted_files)
+    age = situation.report.snapshot_age
+    for problem in situation.report.select_problems("deleted-files"):
+        finding = replace(Finding.from_problem(problem, Severity.WARNING), members=names)
+        if (age is None or age >= RECENT_SNAPSHOT_SECONDS) and find_obstacle(Replace(names), situation):
+            saving = tuple(action for action in finding.actions if not isinstance(action, Replace))
+            finding = replace(finding, actions=saving)
+        yield finding
 
 
 def check_corruption(situation: Situation) -> Iterator[Finding]:

@@ -15,6 +15,7 @@ from etcd_resize.planning.health.assessment import (
     Role,
     join_names,
 )
+from etcd_resize.planning.health.load import describe_excessive_load
 from etcd_resize.planning.health.slowness import describe_slowness
 from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
 from etcd_resize_cli.diagnosis import sizing
@@ -58,6 +59,12 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
             names_by_cause[replace(cause, member="")].append(cause.member)
     for cause, names in names_by_cause.items():
         yield Finding(cause.kind, f"{', '.join(names)}: {cause.text}", cause.remedy, members=tuple(names))
+
+
+def check_consoles(situation: Situation) -> Iterator[Finding]:
+    """Quote the failures on the consoles of the instances whose agents give no usable answer."""
+    for name, line in situation.console_failures.items():
+        yield Finding("console", f'{name}: the console of its instance shows "{line}"', members=(name,))
 
 
 def find_removable_foreign_members(situation: Situation) -> list[AssessedMember]:
@@ -234,10 +241,15 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
     if not situation.report.has_quorum:
         return
     slow = [member for member in slowness.slow if not (slowness.successor and member == leader)]
-    names = tuple(member.name for member in slow if member.is_wanted)
+    # The clients of an overloaded member would move on to its replacement.
+    names = tuple(
+        member.name
+        for member in slow
+        if member.is_wanted and not describe_excessive_load(member.figures.client_load)
+    )
     for member in slow:
         cause, remedy = describe_slowness(member)
-        actions = (Replace(names),) if names else ()
+        actions = (Replace(names),) if member.name in names else ()
         yield Finding(
             "slow", f"{member.name} responds too slowly, {cause}", remedy, actions, members=(member.name,)
         )

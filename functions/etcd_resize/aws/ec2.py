@@ -23,8 +23,9 @@ from etcd_resize.aws import (
     parse_tags,
     translate_aws_errors,
 )
-from etcd_resize.aws.queries import is_from_nested_stack, parse_image
+from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
 from etcd_resize.errors import RETRY_LATER_REMEDY, NoCapacity, Refused
+from etcd_resize.model.console import find_failure_line, find_last_line
 from etcd_resize.model.instances import (
     FAILED_ZONE_STATES,
     INSUFFICIENT_CAPACITY_CODE,
@@ -39,8 +40,6 @@ _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
 _RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
 """The scheduled events after which an instance stays down. After all other events, it runs again."""
-_MAX_CONSOLE_LINE_LENGTH = 200
-"""The number of characters of the console's last line that fit into an error message."""
 
 logger = logging.getLogger(__name__)
 
@@ -123,17 +122,16 @@ class Instances:
                     return False
         return True
 
-    def read_last_console_line(self, instance: str) -> str:
-        """Return the last non-empty line of the instance's console output, or an empty string.
+    def read_console_line(self, instance: str) -> str:
+        """Return the line of the instance's console that shows a failure, or else its last line.
 
-        The option ``Latest`` requests the current output, which instances of the Nitro system support.
+        The result is empty if the console cannot be read.
         """
         try:
-            output = self._ec2.get_console_output(InstanceId=instance, Latest=True).get("Output", "")
+            output = fetch_console_output(self._ec2, instance)
         except (ClientError, BotoCoreError):
             return ""
-        lines = ["".join(char for char in line if " " <= char <= "~").strip() for line in output.splitlines()]
-        return next((line[:_MAX_CONSOLE_LINE_LENGTH] for line in reversed(lines) if line), "")
+        return find_failure_line(output) or find_last_line(output)
 
     def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
         """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any.

@@ -72,6 +72,11 @@ def is_from_nested_stack(instance: Mapping[str, Any], stack_id: str) -> bool:
     return is_nested_stack(stack_id, parse_tags(instance).get(STACK_ID_TAG, ""))
 
 
+def fetch_console_output(ec2: Any, instance: str) -> str:
+    """Return an instance's console output. ``Latest`` requests the current one, which the Nitro system supports."""
+    return str(ec2.get_console_output(InstanceId=instance, Latest=True).get("Output", ""))
+
+
 def extract_password(text: str, key: str, name: str) -> str:
     """Extract the password from the value of a Secrets Manager secret, which is plain text or a JSON object.
 

@@ -160,6 +160,15 @@ def can_defragment_safely(version_text: str) -> bool:
     )
 
 
+def can_copy_deleted_database(version_text: str) -> bool:
+    """Return whether this etcd version can send a snapshot after its database file was deleted.
+
+    Older versions open the file again by its name (https://github.com/etcd-io/bbolt/pull/1057). The correction came
+    with the same releases as the safe defragmentation.
+    """
+    return can_defragment_safely(version_text)
+
+
 def describe_defragmentation_risk(versions: Iterable[str]) -> str:
     """Return a warning if a defragmentation is risky in one of these etcd versions, or else an empty string.
 

@@ -108,6 +108,7 @@ def _parse_evidence(details: str) -> InstanceStatus:
         open_files=_find_integer(details, "open-files"),
         max_open_files=_find_integer(details, "max-open-files"),
         port_conflict=_find_value(details, "port-conflict"),
+        deleted_files=tuple((_find_value(details, "deleted-files") or "").split()),
         has_wrong_permissions=_find_value(details, "wrong-permissions") == "yes" or None,
     )
 

@@ -27,6 +27,9 @@ UNFIT_MESSAGE_PREFIX = "cannot become a member: "
 """The start of the message of an instance that has installed etcd, but cannot become a member for another reason."""
 
 
+DATABASE_FILE, WAL_FILES = "database", "wal"
+"""The names by which an agent reports etcd's database file, and the files of its write-ahead log."""
+
 RESTORE_FAILED_PREFIX = "cannot restore"
 """The start of the message of an instance that could not restore a snapshot or its own data. Its etcd stays
 stopped, and its old data is unchanged."""
@@ -118,6 +121,8 @@ class InstanceStatus:
     """Which other program listens on a port that etcd needs. It is empty if none does."""
     has_wrong_permissions: bool | None = None
     """Whether etcd was denied access to files whose owner or mode the instance corrects at its next boot."""
+    deleted_files: tuple[str, ...] = ()
+    """The files that are known to have been deleted while etcd runs: ``DATABASE_FILE``, ``WAL_FILES``, or both."""
 
     @property
     def is_known(self) -> bool:

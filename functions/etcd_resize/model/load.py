@@ -1,8 +1,20 @@
-"""Define the measurements that the health check makes only if a cluster shows signs of too much load."""
+"""Define the measurements that show whether a cluster has too much load."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class ClientLoad:
+    """What the clients demand of one member, according to its metrics. None means unknown."""
+
+    watchers: int | None = None
+    slow_watchers: int | None = None
+    """How many of the watchers lag behind, because their clients do not read the events in time."""
+    leases: int | None = None
+    """How many more leases were granted than revoked since etcd started. etcd does not report their actual number."""
+    pending_writes: int | None = None
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from etcd_resize.model.load import ClientLoad
+
 SLOW_FSYNC_SECONDS = 0.256
 """An fsync that takes longer than this is slow. A healthy volume needs a few milliseconds.
 
@@ -46,6 +48,7 @@ class MemberMetrics:
     """The bytes received from each peer, by its ID. The keep-alive messages of all peers count under the ID 0."""
     silent_peers: tuple[str, ...] = ()
     """The IDs of the peers from which nothing has arrived between two readings, although something should have."""
+    client_load: ClientLoad | None = None
 
 
 def parse_member_metrics(page: str) -> MemberMetrics | None:
@@ -76,6 +79,19 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
         slow_fsyncs=None if fsyncs is None or fast_fsyncs is None else fsyncs - fast_fsyncs,
         retained_revisions=None if revision is None else revision - compacted,
         received_bytes=_find_counts_by_peer(page, "etcd_network_peer_received_bytes_total"),
+        client_load=_parse_client_load(page),
+    )
+
+
+def _parse_client_load(page: str) -> ClientLoad:
+    """Parse the figures that clients can drive up. The counter of revoked leases includes the expired ones."""
+    granted = _find_count(page, "etcd_debugging_lease_granted_total")
+    revoked = _find_count(page, "etcd_debugging_lease_revoked_total")
+    return ClientLoad(
+        watchers=_find_count(page, "etcd_debugging_mvcc_watcher_total"),
+        slow_watchers=_find_count(page, "etcd_debugging_mvcc_slow_watcher_total"),
+        leases=None if granted is None or revoked is None else max(granted - revoked, 0),
+        pending_writes=_find_count(page, "etcd_server_proposals_pending"),
     )
 
 

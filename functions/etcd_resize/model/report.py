@@ -12,7 +12,7 @@ from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.load import CpuSample, LiveData
+from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
 from etcd_resize.model.peer_links import PeerLinks
 
@@ -116,6 +116,9 @@ class MemberFigures:
     dropouts: int | None = None
     cpu: CpuSample | None = None
     """How scarce the CPU is. It is sampled only after a slow response."""
+    client_load: ClientLoad | None = None
+    deleted_files: tuple[str, ...] = ()
+    """The files that were deleted under a responding etcd, which still has their data until it stops."""
 
 
 @dataclass(frozen=True)

@@ -70,6 +70,10 @@ def _refuse_if_not_restartable(assessment: Assessment, names: Sequence[str]) -> 
             return RestartRefusal(f"{name}: no longer a member of the cluster. Run etcd-resize {command}")
         if member is None or (member.instance and member.instance.is_terminated):
             return RestartRefusal(f"{name} has no instance: {CHECK_STATUS_REMEDY}")
+        if member.figures.deleted_files:
+            return RestartRefusal(
+                f"{name}: its files were deleted, so a restart would lose its data. Run etcd-resize status"
+            )
         if member.is_abandoned:
             return RestartRefusal(
                 f"{name}: left behind by a repair or restore, so a restart could bring the old cluster back."

@@ -383,7 +383,7 @@ class ClusterReconciler:
         return view
 
     def _format_console_output_hint(self) -> str:
-        """Quote the last line of an unreachable instance's EC2 console, for use in an error message.
+        """Quote the most telling line of an unreachable instance's EC2 console, for use in an error message.
 
         The console is the only place that can show why the instance does not respond. The result is empty if there
         is no such instance or line.
@@ -394,10 +394,10 @@ class ClusterReconciler:
             if self.executor.statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE
         ]
         lines = [
-            (desired.name, self._services.instances.read_last_console_line(desired.instance))
+            (desired.name, self._services.instances.read_console_line(desired.instance))
             for desired in unreachable_members[:1]
         ]
-        return "".join(f"; the last line of {name}'s console is: {line}" for name, line in lines if line)
+        return "".join(f"; the console of {name} shows: {line}" for name, line in lines if line)
 
     def _record_reconciliation(self, view: ClusterView) -> None:
         """Record that the cluster has the desired members, and drop the members that have left from the state."""

@@ -78,8 +78,8 @@ class FakeInstances:
         self.raise_if_broken()
         return instance in self.protected
 
-    def read_last_console_line(self, instance: str) -> str:
-        return f"{instance} login:"
+    def read_console_line(self, instance: str) -> str:
+        return f"{instance} has not booted"
 
     def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
         self.raise_if_broken()

@@ -20,7 +20,7 @@ from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.instance_status import SIGNED_PROTOCOL, InstanceStatus
-from etcd_resize.model.load import CpuSample
+from etcd_resize.model.load import ClientLoad, CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
 from tests.support.fakes.events import STATE_PREFIX
@@ -209,6 +209,16 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
     "no quorum": (lose_quorum, "etcd-resize repair"),
     "slow": (slow_down_third_member, "etcd-resize replace etcd-3"),
     "starved": (lambda world: world.stop_etcd(2, cpu=CpuSample(90, 900)), "etcd-resize restart etcd-2"),
+    "deleted files": (
+        lambda world: world.agent_answers.update({"etcd-2": {"deleted_files": ("wal",)}}),
+        "etcd-resize snapshot && etcd-resize replace etcd-2",
+    ),
+    "watchers": (
+        lambda world: world.etcd.metrics.update(
+            {world.etcd.members[1].id: {"client_load": ClientLoad(300_000)}}
+        ),
+        "",
+    ),
     "corrupt": (raise_corrupt_alarm, "etcd-resize repair"),
     "all corrupt": (raise_cluster_wide_corrupt_alarm, "etcd-resize snapshot --list"),
     "was full": (raise_nospace_alarm, "etcd-resize repair"),

@@ -520,9 +520,9 @@ def test_last_console_line_is_decoded(instances: Instances, ec2: Stubber) -> Non
     output = b"one\r\n\x1b[1m[FAILED] no route\x1b[0m\r\n\r\n"
     request = {"InstanceId": DESIRED_MEMBER.instance, "Latest": True}
     ec2.add_response("get_console_output", {"Output": base64.b64encode(output).decode()}, request)
-    assert "[FAILED] no route" in instances.read_last_console_line(DESIRED_MEMBER.instance)
+    assert "[FAILED] no route" in instances.read_console_line(DESIRED_MEMBER.instance)
     ec2.add_client_error("get_console_output", "UnsupportedOperation")
-    assert instances.read_last_console_line(DESIRED_MEMBER.instance) == ""
+    assert instances.read_console_line(DESIRED_MEMBER.instance) == ""
 
 
 def build_instance_status(state: str, *events: tuple[str, str, int]) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import gzip
 import ipaddress
 import json
 import os
+import shlex
 import shutil
 
 import pytest
@@ -181,3 +182,31 @@ def test_only_peers_that_stop_acknowledging_at_the_peer_port_are_stalled(instanc
     script = f". ./lib/common.sh; . ./lib/ports.sh; print_stalled_peers {table}"
     assert instance.run("sh", "-c", script) == "stalled-peers 10.78.1.11\n"
     assert fetch_status().stalled_peers == ()
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("true", ()),
+        ("rm member/snap/db", ("database",)),
+        ("rm member/wal/*", ("wal",)),
+        ("rm -r member", ("database", "wal")),
+        ("rm member/wal/0.wal", ()),  # etcd purges the segments that it has closed.
+        ("rm member/wal/1.wal", ("wal",)),
+        ("touch new && mv new member/snap/db", ("database",)),
+    ],
+)
+def test_deleted_files_are_reported_and_prevent_a_drain(
+    instance: FakeInstance, command: str, expected: tuple[str, ...]
+) -> None:
+    instance.mark_installed()
+    instance.run("sh", "-c", "echo 0 | tee join joined")
+    in_data = f"cd {shlex.quote(str(instance.data))} && "
+    instance.run(
+        "sh", "-c", f"{in_data}mkdir -p member/snap member/wal && touch member/snap/db member/wal/0.wal"
+    )
+    instance.set_unit_properties(MainPID=os.getpid())
+    with (instance.data / "member/snap/db").open(), (instance.data / "member/wal/1.wal").open("w"):
+        instance.run("sh", "-c", in_data + command)
+        status = fetch_status()
+    assert (status.deleted_files, status.supports_drain) == (expected, not expected)

@@ -11,6 +11,7 @@ import io
 import json
 import sys
 import tarfile
+from contextlib import nullcontext
 from dataclasses import replace
 from http.client import IncompleteRead
 from pathlib import Path
@@ -26,6 +27,7 @@ from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest, shorten_messag
 from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
+from etcd_resize.model.console import find_failure_line
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
@@ -113,6 +115,25 @@ def test_truncated_download_is_retried_but_checksum_mismatch_is_not(
     event = shorten_message(f"etcd-1 could not install etcd: {url}: {refused.value}")
     other = hashlib.sha256(b"other").hexdigest()
     assert event.endswith(f": its sha256 is {other[:16]}..., wanted {expected[:16]}...")
+
+
+@pytest.mark.parametrize(("outage_seconds", "succeeds"), [(840, True), (1000, False)])
+def test_user_data_is_downloaded_for_as_long_as_the_stack_can_wait(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, outage_seconds: int, *, succeeds: bool
+) -> None:
+    slept: list[float] = []
+
+    def respond(*_: object, **__: object) -> FakeHttpResponse:
+        if sum(slept) < outage_seconds:
+            raise OSError("refused")
+        return FakeHttpResponse(b"data")
+
+    monkeypatch.setattr("urllib.request.urlopen", respond)
+    monkeypatch.setattr("time.sleep", slept.append)
+    download = load_instance_script("fetch_user_data", monkeypatch).download
+    with nullcontext() if succeeds else pytest.raises(OSError, match="refused"):
+        assert download("https://x", hashlib.sha256(b"data").hexdigest()) == b"data"
+    assert find_failure_line(caplog.text) == "etcd-resize: cannot download the UserData yet: refused"
 
 
 def build_archive(**files: str) -> bytes:

@@ -21,6 +21,18 @@ def list_types():
 from etcd_resize.instance.on_instance import fetch
 
 
+def download(url, sha256):
+    # fetch gives up after 45 seconds, but the stack may wait for 14 minutes, and there is no later chance.
+    for _ in range(19):
+        try:
+            return fetch(url, sha256)
+        except ValueError:
+            raise
+        except Exception as problem:
+            logging.error("etcd-resize: cannot download the UserData yet: %s", problem)
+    return fetch(url, sha256)
+
+
 def handle_part(cloud, kind, name, text, frequency):
     if kind in list_types():
         wanted.update(json.loads(text))
@@ -31,7 +43,7 @@ def handle_part(cloud, kind, name, text, frequency):
     source = cloud.datasource
     short = source.userdata_raw
     try:
-        data = fetch("file:" + kept if os.path.exists(kept) else url, sha256)
+        data = fetch("file:" + kept, sha256) if os.path.exists(kept) else download(url, sha256)
         util.write_file(kept, data, 0o600)
         source.userdata_raw, source.userdata = data, None
         init = stages.Init()

@@ -25,7 +25,13 @@ from etcd_resize.planning.health.evidence import (
     is_disk_full,
 )
 from etcd_resize.planning.health.links import NETWORK_REMEDY
-from etcd_resize.planning.health.load import CPU_REMEDY, RESERVED_FILES, describe_starvation
+from etcd_resize.planning.health.load import (
+    CPU_REMEDY,
+    OVERLOAD_REMEDY,
+    RESERVED_FILES,
+    describe_excessive_load,
+    describe_starvation,
+)
 
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""
@@ -79,6 +85,8 @@ def _explain_responding_member(
         return disk_problem
     if not leader:
         return None
+    if excessive_load := describe_excessive_load(member.client_load):
+        return Problem("overload", f"it has {excessive_load}", OVERLOAD_REMEDY)
     if slow_fsyncs := member.recent_slow_fsyncs:
         return Problem(
             "slow-fsync", f"its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY

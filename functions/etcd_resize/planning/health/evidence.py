@@ -9,13 +9,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
+from etcd_resize.etcd import releases
 from etcd_resize.model.health_history import MemberHistory
-from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.instance_status import DATABASE_FILE, WAL_FILES, InstanceStatus
+from etcd_resize.model.load import ClientLoad
 from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.model.membership import Health
 from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.text import format_command
-from etcd_resize.planning.health.load import RESERVED_FILES, is_running_out_of_files, is_starved
+from etcd_resize.planning.health.load import (
+    RESERVED_FILES,
+    find_overload,
+    is_running_out_of_files,
+    is_starved,
+)
 from etcd_resize.planning.health.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
 MIB = 1024**2
@@ -28,6 +35,7 @@ LOW_INODES = 1000
 SLOW_FSYNCS_FOR_WARNING = 5
 """The number of recent slow fsyncs from which the report warns, even if the member is healthy."""
 DISK_HELP = "docs/incidents/disk-full.md"
+DELETED_FILES_HELP = "docs/incidents/deleted-files.md"
 MEMORY_REMEDY = "replace it with an InstanceType that has more memory"
 OPEN_FILES_REMEDY = "find the client that leaks connections. A restart of the member closes them"
 SLOW_VOLUME_REMEDY = "a replacement gets a new volume. If that is slow as well, reduce the clients' writes"
@@ -86,6 +94,16 @@ class MemberEvidence:
             return self.status.open_files, self.status.max_open_files
         return None
 
+    @property
+    def client_load(self) -> ClientLoad | None:
+        """Return what the clients demand of the member, or None if its metrics are unknown."""
+        return self.metrics.client_load if self.metrics else None
+
+    @property
+    def deleted_files(self) -> tuple[str, ...]:
+        """Return the files that were deleted, and whose data can still be saved, because etcd still responds."""
+        return self.status.deleted_files if self.is_responding else ()
+
     def describe_low_disk(self) -> str:
         """Return a text such as "10 MiB of 700 MiB free" if a disk is filling up, or else an empty string."""
         status = self.status
@@ -134,6 +152,8 @@ def describe_slow_fsyncs(count: int) -> str:
 
 def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterator[Problem]:
     """Yield warnings about members that keep dropping out, and about those that work but may stop soon."""
+    yield from _find_deleted_files(members)
+    yield from filter(None, [find_overload({member.name: member.client_load for member in members})])
     serving = [member for member in members if member.is_serving]
     if low := {member.name: text for member in serving if (text := member.describe_low_disk())}:
         figures = ", ".join(f"{name} has {text}" for name, text in low.items())
@@ -155,6 +175,33 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
             )
     for member in serving:
         yield from _find_resource_warnings(member)
+
+
+def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
+    """Yield a warning if members work with files that were deleted, with the commands that save their data."""
+    if not (affected := [member for member in members if member.deleted_files]):
+        return
+    subjects = [
+        f"the {label} of {', '.join(names)}"
+        for file, label in ((DATABASE_FILE, "database file"), (WAL_FILES, "write-ahead log"))
+        if (names := [member.name for member in affected if file in member.deleted_files])
+    ]
+    commands = ["etcd-resize snapshot", format_command("etcd-resize", "replace", *(member.name for member in affected))]
+    if any(
+        DATABASE_FILE in member.deleted_files
+        and not releases.can_copy_deleted_database(member.status.version)
+        for member in affected
+    ):
+        commands.insert(
+            0, "etcd-resize defragment"
+        )  # This writes the database to a new file of the same name.
+    yield Problem(
+        "deleted-files",
+        f"{' and '.join(subjects)} {'was' if len(subjects) == 1 else 'were'} deleted. etcd still has the data, but"
+        " only until it stops",
+        f"do not restart or reboot these members. Save a snapshot now, and replace them ({DELETED_FILES_HELP})",
+        " && ".join(commands),
+    )
 
 
 def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
@@ -195,5 +242,7 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         leader_changes=metrics.leader_changes if metrics else None,
         slow_fsyncs=member.recent_slow_fsyncs,
         cpu=status.cpu,
+        client_load=member.client_load,
+        deleted_files=member.deleted_files,
         dropouts=len(member.history.dropouts) if member.history else None,
     )

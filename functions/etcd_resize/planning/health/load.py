@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from etcd_resize.model.load import CpuSample, LiveData
+from collections.abc import Mapping
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
 
 STARVED_WAIT_PERCENT = 60
 """A member is starved if it cannot get a CPU for this share of the time."""
@@ -11,6 +14,13 @@ STARVED_DELAY_SECONDS = 0.25
 CPU_REMEDY = (
     "a replacement gets a new instance. If that is starved as well, choose an InstanceType that has more vCPUs and"
     " needs no CPU credits, or stop other programs on it (docs/incidents/overloaded-member.md)"
+)
+MAX_WATCHERS, MAX_SLOW_WATCHERS, MAX_LEASES, MAX_PENDING_WRITES = 50_000, 5_000, 50_000, 1_000
+"""The load of a member counts as excessive above these numbers. They are not limits of etcd. etcd sends each write to
+every watcher of its key, and revokes only about 1,000 expired leases per second."""
+OVERLOAD_REMEDY = (
+    "find the client that causes this, and restart or correct it. A new instance would get the same load"
+    " (docs/incidents/overloaded-member.md)"
 )
 RESERVED_FILES = 150
 """etcd keeps this many file descriptors for its own files, and accepts no client that would need one of them."""
@@ -39,6 +49,28 @@ def describe_starvation(sample: CpuSample | None) -> str:
     if sample is None or not is_starved(sample):
         return ""
     return f"it gets too little CPU time (it could not run for {sample.wait_percent}% of the time)"
+
+
+def describe_excessive_load(load: ClientLoad | None) -> str:
+    """Return a text such as "300,000 watchers", or an empty string unless a member's load is excessive."""
+    load = load or ClientLoad()
+    figures = (
+        (load.watchers, MAX_WATCHERS, "{:,} watchers"),
+        (load.slow_watchers, MAX_SLOW_WATCHERS, "{:,} watchers that lag behind"),
+        (load.leases, MAX_LEASES, "about {:,} leases"),
+        (load.pending_writes, MAX_PENDING_WRITES, "{:,} pending writes"),
+    )
+    return " and ".join(text.format(count) for count, limit, text in figures if count and count > limit)
+
+
+def find_overload(loads: Mapping[str, ClientLoad | None]) -> Problem | None:
+    """Return a warning about the members whose load is excessive. ``loads`` contains the load by member name."""
+    clauses = [
+        f"{name} has {text}" for name, load in loads.items() if (text := describe_excessive_load(load))
+    ]
+    if not clauses:
+        return None
+    return Problem("overload", f"the clients cause an excessive load. {', '.join(clauses)}", OVERLOAD_REMEDY)
 
 
 def is_running_out_of_files(used: int, limit: int) -> bool:

@@ -17,6 +17,7 @@ from etcd_resize.planning.health.evidence import (
 )
 from etcd_resize.planning.health.load import (
     CPU_REMEDY,
+    describe_excessive_load,
     describe_starvation,
     is_delayed_by_starvation,
     is_starved,
@@ -106,7 +107,12 @@ def is_short_of_resources(member: AssessedMember) -> bool:
 
 
 def describe_slowness(member: AssessedMember) -> tuple[str, str]:
-    """Return a clause about why a member is slow, and the remedy. The volume is blamed only after slow fsyncs."""
+    """Return a clause about why a member is slow, and the remedy. The volume is blamed only after slow fsyncs.
+
+    An excessive load comes first, because it also exhausts the CPU and the volume of a sound instance.
+    """
+    if excessive_load := describe_excessive_load(member.figures.client_load):
+        return f"while it has {excessive_load}", ""
     if starvation := describe_starvation(member.figures.cpu):
         return f"because {starvation}", CPU_REMEDY
     if slow_fsyncs := member.figures.slow_fsyncs:

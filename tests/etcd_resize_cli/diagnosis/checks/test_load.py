@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.load import CpuSample, LiveData
+from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.failure_scenarios import MonitoredStack, raise_nospace_alarm
+from tests.support.fakes.failure_scenarios import MonitoredStack, raise_nospace_alarm, slow_down_third_member
 from tests.support.fakes.situations import parse_situation
 
 pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
@@ -119,3 +119,32 @@ def test_known_cause_of_a_single_silent_member_comes_first_and_no_firewall_is_su
 def test_memory_kills_on_all_members_have_one_next_command(world: MonitoredStack) -> None:
     world.agent_answers.update({member.name: {"memory_kills": 2} for member in world.etcd.members})
     assert run_status(world)[1] == "replace --all InstanceType=t4g.medium"
+
+
+@pytest.mark.parametrize(
+    ("load", "figure"),
+    [
+        (ClientLoad(watchers=300_000, leases=10), "etcd-3 has 300,000 watchers:"),
+        (ClientLoad(watchers=9_000, slow_watchers=8_000), "etcd-3 has 8,000 watchers that lag behind:"),
+        (
+            ClientLoad(leases=200_000, pending_writes=3_000),
+            "etcd-3 has about 200,000 leases and 3,000 pending writes:",
+        ),
+    ],
+)
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_excessive_load_is_named_and_the_instance_is_not_blamed(
+    world: MonitoredStack, load: ClientLoad, figure: str, *, is_slow: bool
+) -> None:
+    world.etcd.metrics[world.etcd.members[2].id] = {"client_load": load}
+    if is_slow:
+        slow_down_third_member(world)
+        world.agent_answers["etcd-3"] = {"cpu": PAUSED}
+    text, command = run_status(world)
+    assert figure in text
+    assert ("CPU" in text, command) == (False, "")
+
+
+def test_ordinary_load_is_not_reported(world: MonitoredStack) -> None:
+    world.etcd.metrics[world.etcd.members[2].id] = {"client_load": ClientLoad(20_000, 100, 20_000, 200)}
+    assert run_status(world) == ("", "")

@@ -91,7 +91,39 @@ count_exits_since_join() {
     echo $((${restarts:-0} - baseline))
 }
 
+# Return whether a path is known not to exist. After an I/O error, it may well exist.
+is_missing() {
+    [ ! -e "$1" ] && stat "$1" 2>&1 | grep -q 'No such file or directory'
+}
+
+# Return whether a text contains another. Usage: contains TEXT PART
+contains() {
+    case $1 in
+        *"$2"*) return 0 ;;
+    esac
+    return 1
+}
+
+# Print which of its files a running etcd would not find at its next start: " database", " wal", both or none.
+#
+# etcd's open files also reveal a file that another has replaced, but they are not visible if it runs in a container.
+list_deleted_files() {
+    local open_files wal_files
+    [ -n "$etcd_uptime" ] && [ -e "$JOIN_FILE" ] && [ -e "$JOINED_FILE" ] || return 0
+    open_files=$(find "/proc/$pid/fd" -lname '*/member/*' -printf '%l;' 2>/dev/null)
+    # After a snapshot from the leader, etcd has both the old and the new database open for a while.
+    if is_missing "$DATABASE_FILE" ||
+        { contains "$open_files" '/snap/db (deleted);' && ! contains "$open_files" '/snap/db;'; }; then
+        printf ' database'
+    fi
+    if is_missing "$WAL_DIR" || contains "$open_files" '.wal (deleted);' ||
+        { wal_files=$(find "$WAL_DIR/" -name '*.wal' 2>/dev/null) && [ -z "$wal_files" ]; }; then
+        printf ' wal'
+    fi
+}
+
 print_membership() {
+    local deleted_files
     # etcd creates its write-ahead log as soon as the cluster knows the member.
     if [ -e "$WAL_DIR" ]; then
         echo "joined $(count_exits_since_join)"
@@ -102,7 +134,13 @@ print_membership() {
     if is_stopped; then
         flock --shared --nonblock "$LOCK_FILE" sed 's/^/resting /' "$REVISION_FILE"
     fi
-    [ ! -e "$JOIN_FILE" ] || echo drains
+    # A drain restarts etcd, which would then lose the deleted files.
+    deleted_files=$(list_deleted_files)
+    if [ -n "$deleted_files" ]; then
+        echo "deleted-files$deleted_files"
+    elif [ -e "$JOIN_FILE" ]; then
+        echo drains
+    fi
     [ -z "$UPLOADS" ] || echo "sent: $(cat "$UPLOAD_RESULT_FILE" 2>/dev/null)"
 }
 

@@ -1,0 +1,54 @@
+"""Test what the warnings about deleted files and about the load assume of each version of etcd."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.errors import EtcdResizeError
+from etcd_resize.etcd import releases
+from etcd_resize.etcd.client import EtcdClient, create_client
+from etcd_resize.etcd.snapshot_file import verify_stream
+from etcd_resize.model.load import ClientLoad
+from tests.support.processes.etcd import UnmanagedCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+
+
+@pytest.fixture
+def cluster(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[UnmanagedCluster]:
+    cluster = UnmanagedCluster(each_etcd, tmp_path, {"m1": addresses[1]})
+    try:
+        cluster.wait_until_healthy()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+def test_deleted_database_can_be_saved_after_a_defragmentation_at_the_latest(
+    cluster: UnmanagedCluster, tmp_path: Path
+) -> None:
+    (database,) = tmp_path.rglob("member/snap/db")
+    database.unlink()
+    with closing(EtcdClient(cluster.endpoints)) as client:
+        (member,) = client.observe_cluster().voters
+        client.measure_write_latency(member, "/written-later", "value")
+        can_copy = releases.can_copy_deleted_database(member.health.version)
+        with nullcontext() if can_copy else pytest.raises(EtcdResizeError):
+            assert b"/written-later" in b"".join(verify_stream(client.stream_snapshot(member)))
+        client.defragment(member)
+        assert b"/written-later" in database.read_bytes()
+        assert b"/written-later" in b"".join(verify_stream(client.stream_snapshot(member)))
+
+
+def test_metrics_show_the_watchers_and_the_leases(cluster: UnmanagedCluster) -> None:
+    (url,) = cluster.endpoints
+    with create_client(url, None, timeout=5) as etcd, closing(EtcdClient([url])) as client:
+        for number in range(3):
+            etcd.add_watch_callback(f"/{number}", lambda _: None)
+            lease = etcd.lease(600)
+        lease.revoke()
+        assert client.fetch_metrics([url])[url].client_load == ClientLoad(3, 0, 2, 0)
