@@ -164,7 +164,8 @@ def _get_first_launch_time(instance: Mapping[str, Any]) -> datetime:
     """Return when an instance was created. A start resets its launch time, but not the attach time of its volumes."""
     volumes = [device.get("Ebs", {}) for device in instance.get("BlockDeviceMappings", ())]
     attach_times: list[datetime] = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
-    return min([instance["LaunchTime"], *attach_times])
+    launch_time: datetime = instance["LaunchTime"]
+    return min([launch_time, *attach_times])
 
 
 def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:
