@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 import yaml
@@ -77,6 +78,10 @@ class Stack:
     def state_prefix(self) -> str:
         """Return the S3 key prefix of the stack's stored state."""
         return f"{self.cluster_name}/stacks/{self.name}"
+
+    def was_created_after(self, time: datetime) -> bool:
+        """Return whether the stack is younger than a resource that was created at ``time``, and so cannot own it."""
+        return int(self.created_at) > time.timestamp()  # EC2 reports whole seconds.
 
     def get_output(self, name: str) -> str:
         """Return a stack output. Raise CommandError if it is missing, or if the stack's creation was rolled back.

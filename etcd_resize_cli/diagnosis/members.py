@@ -138,7 +138,7 @@ def _was_created_by_stack(description: Mapping[str, Any], stack: Stack) -> bool:
     A deleted stack of the same name may have left protected instances behind, which hold the only copy of its data.
     Their stacks have names like ours, so only their age tells them apart.
     """
-    is_older_than_stack = _get_first_launch_time(description).timestamp() < int(stack.created_at)
+    is_older_than_stack = stack.was_created_after(_get_first_launch_time(description))
     return is_from_nested_stack(description, stack.id) and not is_older_than_stack
 
 

@@ -45,10 +45,13 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
 def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
     """Return the IDs of the stack's nested stacks whose deletion has failed.
 
-    A nested stack that is still a resource of the parent is included only with ``include_owned``.
+    A nested stack that is still a resource of the parent is included only with ``include_owned``. Those that are older
+    than the parent were left by an earlier stack of the same name, and are never included.
     """
     summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
-    failed = [summary["StackId"] for summary in summaries]
+    failed = [
+        summary["StackId"] for summary in summaries if not stack.was_created_after(summary["CreationTime"])
+    ]
     owned = {resource.get("PhysicalResourceId") for resource in list_stack_resources(client, stack.id)}
     return [
         nested

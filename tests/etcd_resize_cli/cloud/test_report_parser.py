@@ -24,6 +24,7 @@ SCENARIOS_WITHOUT_LEGACY_ADVICE = {
     "password",
     "no role",
     "failed update",
+    "deleted files",
 }
 """The scenarios for which no command is recommended if the functions are of release 0.5 or older."""
 

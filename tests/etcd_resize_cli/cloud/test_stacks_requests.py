@@ -42,6 +42,7 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
     (upkeep.TakeSnapshot(), "upkeep", {"action": "snapshot"}, {"Nothing": "the cluster is not complete yet"}),
     (upkeep.DefragmentAll(), "upkeep", {"action": "defragment"}, {"Defragmented": "none", "Warning": "risky"}),
     (upkeep.CompactAndDefragment(), "upkeep", {"action": "compact"}, {"Compacted": "all", "Defragmented": "none"}),
+    (upkeep.Idle(), "upkeep", {"action": "idle"}, {"Nothing": "turned off"}),
     (upkeep.AutoDefragment(), "upkeep", {"action": "tidy"}, {"Defragmented": "none"}),
     (upkeep.SnapshotAndAutoDefragment(), "upkeep", {"action": "upkeep"}, {"Snapshot": "s3://b/k"}),
     (upkeep.ListUsers(), "upkeep", {"action": "list-users"},

@@ -101,7 +101,9 @@ def test_command_of_release_0_5_understands_current_health_reports(tmp_path: Pat
     )
     differing_commands = {
         "users": FAILURE_SCENARIOS["no root"][1],
-        **dict.fromkeys(("password", "client", "uninformed", "old version", "architecture"), ""),
+        **dict.fromkeys(
+            ("password", "client", "uninformed", "old version", "architecture", "deleted files"), ""
+        ),
         "failed update": "etcd-resize replace etcd-2",
     }
     for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):

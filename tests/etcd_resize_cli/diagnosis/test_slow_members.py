@@ -150,7 +150,7 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
     monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
     for module in ("members", "survey", "outdated_role", "monitoring", "resource_inventory"):
         monkeypatch.setattr(observation, module, MagicMock())
-    observation.observe_cluster(Mock(), Mock(is_changing=False))
+    observation.observe_cluster(Mock(), Mock(is_changing=False, parameters={}))
     assert fetch_report.call_count == 3
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,8 @@ from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.load import ClientLoad
 from tests.support.processes.etcd import UnmanagedCluster
+
+from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 
@@ -47,8 +51,18 @@ def test_deleted_database_can_be_saved_after_a_defragmentation_at_the_latest(
 def test_metrics_show_the_watchers_and_the_leases(cluster: UnmanagedCluster) -> None:
     (url,) = cluster.endpoints
     with create_client(url, None, timeout=5) as etcd, closing(EtcdClient([url])) as client:
-        for number in range(3):
-            etcd.add_watch_callback(f"/{number}", lambda _: None)
-            lease = etcd.lease(600)
-        lease.revoke()
-        assert client.fetch_metrics([url])[url].client_load == ClientLoad(3, 0, 2, 0)
+        etcd.lease(600)
+        etcd.lease(600).revoke()
+        request, has_ended = etcdrpc.WatchRequest(create_request={"key": b"/a"}), threading.Event()
+
+        def send_requests() -> Iterator[object]:
+            yield from [request] * 3
+            has_ended.wait()
+
+        responses = etcdrpc.WatchStub(etcd.channel).Watch(send_requests())
+        try:
+            assert all(response.created for response in islice(responses, 3))
+            assert client.fetch_metrics([url])[url].client_load == ClientLoad(3, 0, 1, 0)
+        finally:
+            responses.cancel()
+            has_ended.set()

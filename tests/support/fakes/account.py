@@ -12,6 +12,7 @@ from typing import Any, cast
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
 from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.account import Account
@@ -80,21 +81,32 @@ class FakeAccount:
         stack = {
             "StackStatus": "CREATE_COMPLETE",
             "Parameters": [{"ParameterKey": "ClusterSize", "ParameterValue": "1"}],
-            "Outputs": [{"OutputKey": "Provider", "OutputValue": "arn:provider"}],
+        }
+        # The ARN of each stack's provider function is simply the name of the stack.
+        provider = next(iter(request.get("Filters", ())), {"Values": [""]})["Values"][0]
+        tags = {
+            PROVIDER_TAG: provider,
+            STACK_ID_TAG: f"arn:stack/{provider}-Member1-ABCDEF/1",
+            "Name": "etcd-1",
         }
         return {
             "describe_regions": {
                 "Regions": [{"RegionName": name} for name in (self.region, "us-west-2", "forbidden")]
             },
             "describe_stacks": {
-                "Stacks": [stack | {"StackName": name, "StackId": name} for name in self.names]
+                "Stacks": [
+                    stack
+                    | {"StackName": name, "StackId": f"arn:stack/{name}/1"}
+                    | {"Outputs": [{"OutputKey": "Provider", "OutputValue": name}]}
+                    for name in self.names
+                ]
             },
             "get_template": {
-                "TemplateBody": {"Resources": {}} if request.get("StackName") == "parent" else TEMPLATE
+                "TemplateBody": {"Resources": {}} if "parent" in request.get("StackName", "") else TEMPLATE
             },
             "get_template_summary": {"ResourceTypes": ["Custom::EtcdCluster"]},
             "invoke": {"Payload": SimpleNamespace(read=lambda: json.dumps(REPORT))},
-            "describe_instances": {"Reservations": [{"Instances": [INSTANCE]}]},
+            "describe_instances": {"Reservations": [{"Instances": [INSTANCE | {"Tags": format_tags(tags)}]}]},
             "describe_alarms": {"MetricAlarms": []},
             "list_rules": {"Rules": []},
             "list_stack_resources": {"StackResourceSummaries": []},

@@ -139,6 +139,7 @@ def test_member_that_missed_a_restore_does_not_bring_the_discarded_data_back() -
     terminate_members(world, 1)
     get_member_machine(world, 2).revision = 55
     world.machines[instance] = absent
+    world.instances.terminated.remove(instance)  # The instance was only cut off.
     assert [source.member for source in fetch_preview(world).sources if source.member] == ["etcd-2"]
     absent.stopped = True  # the fake has no second cluster
     request_recovery(world, "run-2", least=55)
