@@ -186,7 +186,10 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
         for file, label in ((DATABASE_FILE, "database file"), (WAL_FILES, "write-ahead log"))
         if (names := [member.name for member in affected if file in member.deleted_files])
     ]
-    commands = ["etcd-resize snapshot", format_command("etcd-resize", "replace", *(member.name for member in affected))]
+    commands = [
+        "etcd-resize snapshot",
+        format_command("etcd-resize", "replace", *(member.name for member in affected)),
+    ]
     if any(
         DATABASE_FILE in member.deleted_files
         and not releases.can_copy_deleted_database(member.status.version)
