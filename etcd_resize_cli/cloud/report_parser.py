@@ -11,11 +11,13 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind
+from etcd_resize.model.membership import parse_host
 from etcd_resize.model.report import (
     HealthReport,
     ReportedFindings,
 )
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.planning.health.comparison import SPLIT_HELP
 
 _MEMBER_LABEL_PATTERN = r"\S+ \((\w+)\)"
 _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
@@ -38,13 +40,14 @@ _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
     (r"there is no snapshot|the newest snapshot is too old", "snapshot", "etcd-resize snapshot"),
 )
 """The pattern of each legacy message, with the kind of its problem and the command that fixes it."""
+_LEGACY_SPLIT_PATTERN = re.compile(r"the endpoints belong to different clusters")
 
 
 def parse_report(document: Mapping[str, Any]) -> HealthReport:
     """Parse the response of a health function. Raise MalformedRecord if a value has the wrong type."""
     report = from_dict(HealthReport, document)
     if "findings" in document:
-        return report
+        return report if "divergences" in document else _recognize_split_brain(report)
     activities = {"healing": report.healing, "refreshing": report.refreshing}
     steps = [
         Problem("automatic", f"{name}: {step}")
@@ -53,6 +56,27 @@ def parse_report(document: Mapping[str, Any]) -> HealthReport:
     ]
     problems, warnings = (map(_parse_legacy_message, texts) for texts in (report.problems, report.warnings))
     return replace(report, findings=ReportedFindings((*problems,), (*warnings, *steps)))
+
+
+def _recognize_split_brain(report: HealthReport) -> HealthReport:
+    """Mark the problem with which the releases 0.6 to 0.8 report members of different clusters.
+
+    Their remedy blames ``ExistingEndpoints``, and their text names one endpoint of each cluster.
+    """
+    names = {member.address: member.name for member in report.managed}
+
+    def convert(problem: Problem) -> Problem:
+        if not _LEGACY_SPLIT_PATTERN.match(problem.text):
+            return problem
+        text = re.sub(r"https?://\S+", lambda url: names.get(parse_host(url[0]), url[0]), problem.text)
+        remedy = (
+            "the stack's functions are too old to tell which side is right, and take no snapshots meanwhile. Replace"
+            f" no member until you have stopped those that have split off, and saved their data ({SPLIT_HELP})"
+        )
+        return Problem("split", text, remedy)
+
+    problems = tuple(map(convert, report.findings.problems))
+    return replace(report, findings=replace(report.findings, problems=problems))
 
 
 def _parse_legacy_message(text: str) -> Problem:

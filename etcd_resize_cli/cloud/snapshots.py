@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_resize.aws import paginate
+from etcd_resize.model.snapshot_names import is_split_snapshot
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 
@@ -10,11 +11,13 @@ from etcd_resize_cli.cloud.stacks import Stack
 def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
     """Return a mapping from the S3 URI of each snapshot to a text with its time and size, oldest first.
 
+    The saved databases of diverged members come before all others, so that the last entry is a snapshot of the cluster.
     The offset from UTC follows the time without a space, because scripts count the columns.
     """
     bucket, prefix = stack.get_output("SnapshotsBucket"), f"{stack.cluster_name}/snapshots/"
     objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
     sorted_objects = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in objects)
+    sorted_objects.sort(key=lambda entry: not is_split_snapshot(entry[1]))
     return {
         f"s3://{bucket}/{key}": f"{modified.astimezone():%Y-%m-%d %H:%M:%S%z}  {size / 1024**2:8.1f} MiB"
         for modified, key, size in sorted_objects

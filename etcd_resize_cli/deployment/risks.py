@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.report import HealthReport
+from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.stacks import Stack
 
 SMALLEST_REDUNDANT_SIZE = 3
@@ -39,3 +41,14 @@ def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
             f"{stack.name} moves from etcd {old} to {new}. Once all members run a newer minor version, the stack"
             f" cannot return to {old}."
         )
+
+
+def describe_data_risk(report: HealthReport) -> Iterator[str]:
+    """Yield a description if a change of the members could discard writes that the cluster lacks.
+
+    A single member that no longer lists the others may have been started with ``--force-new-cluster``.
+    """
+    diverged = [divergence.member for divergence in report.divergences or ()]
+    unlisted = report.list_affected_members("stray") if len(report.members) == 1 else []
+    if names := sorted({*diverged, *unlisted} - {*report.abandoned}):
+        yield f"{', '.join(names)} may have writes that the cluster lacks. This change discards them ({SPLIT_HELP})."

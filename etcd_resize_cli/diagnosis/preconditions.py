@@ -64,6 +64,10 @@ def _find_update_obstacles(situation: Situation) -> Iterator[str]:
     """Yield what makes any update of the stack fail."""
     if situation.status.endswith("_FAILED") and situation.status != "UPDATE_FAILED":
         yield "the stack accepts no update"
+    if unsaved := situation.assessment.unsaved_members:
+        yield f"the data of {join_names(unsaved)} must be saved first"
+    if situation.assessment.needs_choice_of_data:
+        yield "you must first choose the data to continue with"
     yield from _find_access_obstacles(situation)
     if situation.slowness.successor:
         yield "the slow leader must step down first"

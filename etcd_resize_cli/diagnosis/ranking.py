@@ -14,6 +14,7 @@ from etcd_resize_cli.diagnosis.actions import (
 )
 from etcd_resize_cli.diagnosis.checks import (
     database,
+    divergence,
     load,
     members,
     network,
@@ -28,10 +29,10 @@ from etcd_resize_cli.diagnosis.situation import Situation
 
 CHECKED_KINDS = {
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "partition",
-    "downgrade", "capacity", "out-of-memory", "open-files", "join", "deleted-files",
+    "downgrade", "capacity", "out-of-memory", "open-files", "join", "deleted-files", "split",
 }  # fmt: skip
 """The kinds of problems that the checks describe in more detail than the health report does."""
-NOTICE_KINDS = {"automatic", "slow-fsync", "options"}
+NOTICE_KINDS = {"automatic", "slow-fsync", "options", "changed"}
 """The kinds of warnings with which a cluster is still fine, unless they have a command."""
 
 
@@ -53,7 +54,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         findings.append(Finding("zone", f"Warning: {warning.text}", remedy, severity=Severity.NOTICE))
     if quorum.explain_why_repair_should_wait(situation):
         # A missing rule can be the very cause that has to be removed first.
-        causes = [*network.check_cluster_rules(situation)]
+        causes = [*divergence.check_diverged_members(situation), *network.check_cluster_rules(situation)]
         return [finding if finding in causes else replace(finding, actions=()) for finding in findings]
     return [_check_actions(finding, situation) for finding in findings]
 
@@ -70,6 +71,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     """Yield the findings of all checks. A finding ranks above those whose remedies need it to be fixed."""
     has_report = bool(situation.report.state)
     yield from network.check_cluster_rules(situation)
+    yield from divergence.check_diverged_members(situation)
+    yield from divergence.check_choice_of_data(situation)
     if has_report:
         yield from _check_availability(situation)
     resource_findings = [*map(Finding.from_problem, situation.resource_problems)]
@@ -95,7 +98,8 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
     yield from members.check_join_obstacles(situation)
-    yield from members.check_members_to_replace(situation)
+    replacements = members.check_members_to_replace(situation)
+    yield from (divergence.warn_of_unverified_data(finding, situation) for finding in replacements)
     # A replacement deletes these records, too, and the operator's policy may not allow repair to delete them.
     yield from (finding for finding in resource_findings if finding.kind == "obsolete-dns")
     if not situation.is_healthy:

@@ -22,6 +22,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize_cli import formatting
 from etcd_resize_cli.diagnosis import v2_keys
+from etcd_resize_cli.diagnosis.checks.quorum import is_split_without_majority
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -42,6 +43,8 @@ def format_health_headline(stack: str, situation: Situation, findings: Collectio
     severity = max((finding.severity for finding in findings), default=Severity.NOTICE)
     if severity == Severity.OUTAGE:
         return f"{stack} does not work: clients cannot write. {count}."
+    if is_split_without_majority(situation):
+        return f"{stack} has a split brain: its members disagree with each other or with the stack's records."
     if assessment.quorum == Quorum.UNKNOWN:
         answering = sum(member.is_responding for member in assessment.members)
         return f"It is unknown whether {stack} works: {answering} of {total} members answer its functions."

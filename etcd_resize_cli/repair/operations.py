@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
@@ -127,6 +128,12 @@ class StackOperations:
         description = "comparing the data" if request.dry_run else "recovering the cluster"
         with show_progress(self.console, description, has_own_spinner=True):
             return watcher.run_with_progress(lambda: send_request(self.account, self.stack, request))
+
+    def isolate_members(self, names: Sequence[str]) -> None:
+        """Make the provider function stop the etcd of these diverged members, and save their databases."""
+        send_request(
+            self.account, self.stack, IsolationRequest(stack=self.stack.state_prefix, members=tuple(names))
+        )
 
     def resend_revocation_list(self) -> None:
         """Make the provider function send the revocation list to all members that respond."""

@@ -2,7 +2,8 @@
 
 1. Deleted resources come first, because everything else needs the functions.
 2. The stored state is next, because the functions refuse to act without it.
-3. The running cluster gets the repairs that need no stack update.
+3. The running cluster gets the repairs that need no stack update. If members have diverged, their data is saved
+   instead, and the run ends.
 4. A lost quorum is recovered.
 5. One stack update recreates deleted member stacks and replaces lost members. Both need a quorum.
 6. After a recovery, stage 3 runs again, for the members that were down and for the repairs that need a quorum.
@@ -31,12 +32,12 @@ from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.cloud import denials, dns_records
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, get_cluster_stack
-from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters
+from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters, is_split_without_majority
 from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation, list_stack_members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair import cluster_repair, isolation
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.recovery import Recovery
@@ -89,11 +90,22 @@ class RepairWorkflow:
             return RepairOutcome(None, self._has_acted)
         if find_dead_end(situation := operations.observe_cluster()):
             return RepairOutcome(situation, self._has_acted)
+        if isolations := isolation.plan_isolation(operations, situation, self._give_up):
+            # What follows depends on the user's view of the saved data, so it needs another run.
+            self._confirm_and_perform(isolations, isolation.describe_effect_on_clients(situation))
+            return RepairOutcome(operations.observe_cluster(), has_acted=True)
+        if is_split_without_majority(situation):
+            return RepairOutcome(situation, self._has_acted)
         confirmed_repairs = self._plan_cluster_repairs(situation)
         self._confirm_and_perform([*confirmed_repairs, *operations.plan_certificate_renewal_retry()])
         health = operations.fetch_health_report()
         if is_recovering := _needs_recovery(health):
-            recovery = Recovery(operations, leases=self._leases, give_up=self._give_up, abandon=self._abandon)
+            # The data of another cluster can have the highest revision. It has been saved.
+            give_up = {
+                *self._give_up,
+                *(entry.member for entry in health.divergences or () if entry.snapshot),
+            }
+            recovery = Recovery(operations, leases=self._leases, give_up=give_up, abandon=self._abandon)
             recovery.replace_lost_members(
                 recovery.recover_quorum(health)
                 or self._confirm_replacing_members_that_block_update(inventory)
@@ -133,6 +145,17 @@ class RepairWorkflow:
         if dead_end := find_dead_end(situation):
             yield f"repair cannot help, and etcd-resize status prints the way out, because {dead_end.text}."
             return
+        if isolations := isolation.plan_isolation(operations, situation, self._give_up):
+            yield from _describe_repairs(isolations, isolation.describe_effect_on_clients(situation))
+            return
+        if is_split_without_majority(situation):
+            yield "repair does not choose between the members' data. etcd-resize status prints the choices."
+            return
+        yield from self._describe_cluster_steps(situation)
+
+    def _describe_cluster_steps(self, situation: Situation) -> Iterator[str]:
+        """Yield the lines of ``--dry-run`` for the running cluster, its quorum, and a failed rollback."""
+        operations = self._operations
         yield from _describe_repairs(
             [*self._plan_cluster_repairs(situation), *operations.plan_certificate_renewal_retry()]
         )

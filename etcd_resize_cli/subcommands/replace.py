@@ -21,6 +21,7 @@ from etcd_resize_cli.subcommands.options import (
 )
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
+    check_no_data_is_discarded,
 )
 from etcd_resize_cli.zones.move import prepare_move
 
@@ -49,6 +50,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         account, require_updatable(stack), member_names
     )
     changer = build_changer_with_role(account, name, arguments)
+    check_no_data_is_discarded(changer, stack)
     member_list = ", ".join(member_names) or "all members"
     plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
     if move:

@@ -25,6 +25,7 @@ from etcd_resize_cli.subcommands.options import (
 )
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
+    check_no_data_is_discarded,
 )
 
 VALID_CLUSTER_SIZES = tuple("1234567")
@@ -43,6 +44,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if arguments.size > int(current_size):
         _require_healthy_voters(account, stack)
     changer = build_changer_with_role(account, name, arguments)
+    if arguments.size < int(current_size):
+        check_no_data_is_discarded(changer, stack)
     description = summary.describe_resize(int(current_size), arguments.size)
     plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {description}"
     changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)

@@ -5,13 +5,17 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping, Sequence
 
+from etcd_resize.errors import Refused
+from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deployment import parameters, release_template, service_roles
+from etcd_resize_cli.deployment import parameters, release_template, risks, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import summary
+from etcd_resize_cli.diagnosis import summary, v2_keys
+from etcd_resize_cli.errors import CommandError
 
 
 def upload_and_deploy(
@@ -63,3 +67,16 @@ def build_changer_with_role(account: Account, name: str, arguments: argparse.Nam
     return service_roles.choose_service_role_and_prepare_stack(build_stack_changer(account, name, arguments))[
         0
     ]
+
+
+def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
+    """Raise CommandError if a diverged member's data is not saved, and warn if members may have newer data.
+
+    The provider function would refuse the update, too, but it cannot warn, and that of release 0.8 does neither.
+    """
+    report = v2_keys.fetch_report_or_empty(lambda: fetch_health_report(changer.account, stack))
+    try:
+        check_diverged_data_is_saved(report.divergences or ())
+    except Refused as reason:
+        raise CommandError(reason.full_message) from reason
+    changer.announce(risks.describe_data_risk(report))

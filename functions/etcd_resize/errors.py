@@ -26,7 +26,7 @@ ProblemKind = Literal[
     "permissions", "deleted-files", "overload", "console",
     "flapping", "downgrade", "starting", "stopped", "unknown",
     "zone", "capacity", "unfenced", "cpu", "security-group", "join", "options", "disowned", "unbuilt",
-    "obsolete-dns",
+    "obsolete-dns", "split", "changed", "rolled-back",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x65tcd_resize/membership.proto\x12\netcdresize\"\t\n\x07Nothing\"/\n\x06Header\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\"[\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08peerURLs\x18\x03 \x03(\t\x12\x12\n\nclientURLs\x18\x04 \x03(\t\x12\x11\n\tisLearner\x18\x05 \x01(\x08\"]\n\x12MemberListResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12#\n\x07members\x18\x02 \x03(\x0b\x32\x12.etcdresize.Member\"7\n\x10MemberAddRequest\x12\x10\n\x08peerURLs\x18\x01 \x03(\t\x12\x11\n\tisLearner\x18\x02 \x01(\x08\"\"\n\x14MemberPromoteRequest\x12\n\n\x02ID\x18\x01 \x01(\x04\"\x8e\x02\n\x0eStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x62Size\x18\x03 \x01(\x03\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x11\n\traftIndex\x18\x05 \x01(\x04\x12\x10\n\x08raftTerm\x18\x06 \x01(\x04\x12\x18\n\x10raftAppliedIndex\x18\x07 \x01(\x04\x12\x0e\n\x06\x65rrors\x18\x08 \x03(\t\x12\x13\n\x0b\x64\x62SizeInUse\x18\t \x01(\x03\x12\x11\n\tisLearner\x18\n \x01(\x08\x12\x30\n\rdowngradeInfo\x18\r \x01(\x0b\x32\x19.etcdresize.DowngradeInfo\"7\n\rDowngradeInfo\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x15\n\rtargetVersion\x18\x02 \x01(\t\"I\n\x12\x41uthStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x65tcd_resize/membership.proto\x12\netcdresize\"\t\n\x07Nothing\"A\n\x06Header\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x03\"[\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08peerURLs\x18\x03 \x03(\t\x12\x12\n\nclientURLs\x18\x04 \x03(\t\x12\x11\n\tisLearner\x18\x05 \x01(\x08\"]\n\x12MemberListResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12#\n\x07members\x18\x02 \x03(\x0b\x32\x12.etcdresize.Member\"7\n\x10MemberAddRequest\x12\x10\n\x08peerURLs\x18\x01 \x03(\t\x12\x11\n\tisLearner\x18\x02 \x01(\x08\"\"\n\x14MemberPromoteRequest\x12\n\n\x02ID\x18\x01 \x01(\x04\"\x8e\x02\n\x0eStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x62Size\x18\x03 \x01(\x03\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x11\n\traftIndex\x18\x05 \x01(\x04\x12\x10\n\x08raftTerm\x18\x06 \x01(\x04\x12\x18\n\x10raftAppliedIndex\x18\x07 \x01(\x04\x12\x0e\n\x06\x65rrors\x18\x08 \x03(\t\x12\x13\n\x0b\x64\x62SizeInUse\x18\t \x01(\x03\x12\x11\n\tisLearner\x18\n \x01(\x08\x12\x30\n\rdowngradeInfo\x18\r \x01(\x0b\x32\x19.etcdresize.DowngradeInfo\"7\n\rDowngradeInfo\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x15\n\rtargetVersion\x18\x02 \x01(\t\"I\n\x12\x41uthStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,19 +24,19 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_NOTHING']._serialized_start=44
   _globals['_NOTHING']._serialized_end=53
   _globals['_HEADER']._serialized_start=55
-  _globals['_HEADER']._serialized_end=102
-  _globals['_MEMBER']._serialized_start=104
-  _globals['_MEMBER']._serialized_end=195
-  _globals['_MEMBERLISTRESPONSE']._serialized_start=197
-  _globals['_MEMBERLISTRESPONSE']._serialized_end=290
-  _globals['_MEMBERADDREQUEST']._serialized_start=292
-  _globals['_MEMBERADDREQUEST']._serialized_end=347
-  _globals['_MEMBERPROMOTEREQUEST']._serialized_start=349
-  _globals['_MEMBERPROMOTEREQUEST']._serialized_end=383
-  _globals['_STATUSRESPONSE']._serialized_start=386
-  _globals['_STATUSRESPONSE']._serialized_end=656
-  _globals['_DOWNGRADEINFO']._serialized_start=658
-  _globals['_DOWNGRADEINFO']._serialized_end=713
-  _globals['_AUTHSTATUSRESPONSE']._serialized_start=715
-  _globals['_AUTHSTATUSRESPONSE']._serialized_end=788
+  _globals['_HEADER']._serialized_end=120
+  _globals['_MEMBER']._serialized_start=122
+  _globals['_MEMBER']._serialized_end=213
+  _globals['_MEMBERLISTRESPONSE']._serialized_start=215
+  _globals['_MEMBERLISTRESPONSE']._serialized_end=308
+  _globals['_MEMBERADDREQUEST']._serialized_start=310
+  _globals['_MEMBERADDREQUEST']._serialized_end=365
+  _globals['_MEMBERPROMOTEREQUEST']._serialized_start=367
+  _globals['_MEMBERPROMOTEREQUEST']._serialized_end=401
+  _globals['_STATUSRESPONSE']._serialized_start=404
+  _globals['_STATUSRESPONSE']._serialized_end=674
+  _globals['_DOWNGRADEINFO']._serialized_start=676
+  _globals['_DOWNGRADEINFO']._serialized_end=731
+  _globals['_AUTHSTATUSRESPONSE']._serialized_start=733
+  _globals['_AUTHSTATUSRESPONSE']._serialized_end=806
 # @@protoc_insertion_point(module_scope)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import signal
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,11 +12,11 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
-from playground.machines import machines, rootfs
-from playground.machines.containers import build_nsenter_command
+from playground.machines import rootfs
 from playground.machines.machines import Machine
 from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.manual_changes import force_new_cluster_without_systemd, run_on_machine
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -47,19 +45,6 @@ def fetch_cluster_state(world: World) -> str:
     return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["state"])
 
 
-def run_on_machine(machine: Machine, *lines: str) -> None:
-    """Run these lines on the machine, as root in a login shell."""
-    assert machine.pid
-    script = "\n".join(("set -eux", *lines))
-    subprocess.run(
-        build_nsenter_command(machine.pid, "bash", "-lc", script),
-        check=True,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-
-
 def force_new_cluster(world: World, machine: Machine) -> None:
     """Make this machine the only member, as the page describes. Without systemd, act on the etcd process."""
     if machine.kind == "process":
@@ -75,28 +60,6 @@ def disable_member(world: World, machine: Machine) -> None:
         world.playground.kill(machine)
     else:
         run_on_machine(machine, DISABLE_ETCD_COMMAND)
-
-
-def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
-    process = Path(f"/proc/{machine.pid}")
-    program = (process / "exe").readlink()
-    pairs = (process / "environ").read_text().rstrip("\0").split("\0")
-    environment = dict(pair.split("=", 1) for pair in pairs)
-    machines.write_desired_power_state(machine.folder, running=False)
-    # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
-    machines.send_signal(machine, signal.SIGTERM)
-    wait_until(lambda: not process.exists(), "its etcd ends")
-    url = environment["ETCD_ADVERTISE_CLIENT_URLS"]
-    with (machine.folder / "alone.log").open("wb") as log:
-        etcd = subprocess.Popen([program, "--force-new-cluster"], env=environment, stdout=log, stderr=log)
-    try:
-        wait_until(lambda: len(world.read_cluster_view([url]).voters) == 1, "it is the only member")
-    finally:
-        etcd.terminate()
-        etcd.wait(20)
-    world.playground.restart(
-        next(candidate for candidate in world.machines if candidate.instance == machine.instance)
-    )
 
 
 @pytest.mark.ci
@@ -125,6 +88,8 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
         lambda: [member.health.serving for member in world.read_cluster_view([url]).members] == [True],
         "it serves alone",
     )
+    if last.kind != "process":  # Its agent still runs, and is new enough to save the data.
+        assert "is saved in s3://" in desk.run_commands(["etcd-resize repair --yes || true"])
     desk.deploy(REPLACE_COMMANDS, {"etcd-1 etcd-3": "lost-1 lost-3"})
 
     world.wait_for_healthy_voters(3)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.membership import SPLIT_PROBLEM, compute_quorum_size
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -78,6 +78,7 @@ def find_removable_foreign_members(situation: Situation) -> list[AssessedMember]
         member
         for member in situation.assessment.members
         if not (member.is_own or member.is_responding or (is_joined_cluster and member.reported.name))
+        and member.reported.problem != SPLIT_PROBLEM
     ]
     return [] if judge_removal(situation.assessment, members).is_unsafe else members
 
@@ -86,6 +87,8 @@ def check_foreign_members(situation: Situation) -> Iterator[Finding]:
     """Report each member that this stack did not add, unless it is a healthy voter."""
     removable, size = find_removable_foreign_members(situation), len(situation.assessment.voters)
     for member in situation.assessment.members:
+        if member.name in situation.report.list_affected_members("split"):
+            continue
         if member.is_own or (member.is_serving and (member.role == Role.VOTER or situation.is_changing)):
             continue
         state = "is not healthy" if member.is_responding else "does not answer"
@@ -131,8 +134,10 @@ def _list_down_members(situation: Situation) -> list[AssessedMember]:
 
 def _is_restart_futile(member: AssessedMember) -> bool:
     """Return whether a restart cannot bring a member back, or has not brought it back."""
-    if member.condition == Condition.LOST or (
-        member.cause and member.cause.kind in KINDS_THAT_NEED_REPLACEMENT
+    if (
+        member.divergence
+        or member.condition == Condition.LOST
+        or (member.cause and member.cause.kind in KINDS_THAT_NEED_REPLACEMENT)
     ):
         return True
     instance, (min_seconds, max_seconds) = member.instance, RECENT_RESTART_RANGE_SECONDS
@@ -144,6 +149,8 @@ def _is_restart_futile(member: AssessedMember) -> bool:
 
 
 def _describe_failure(member: AssessedMember) -> str:
+    if member.divergence:
+        return f"{member.name} can return only without its data, so the cluster loses the writes that only it has"
     if member.role == Role.ABSENT:
         return f"{member.name} was removed from the cluster"
     if member.is_serving:
@@ -163,6 +170,8 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
             for member in situation.assessment.members
             if member.role == Role.ABSENT or (member.role == Role.LEARNER and member.is_serving)
         ]
+    if situation.assessment.unsaved_members or situation.assessment.needs_choice_of_data:
+        futile = [member for member in futile if not member.divergence]
     if members := [member for member in futile if member.is_wanted]:
         # A slow member that keeps new ones from joining must go in the same update.
         slow = [
@@ -177,7 +186,8 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
             action = suggest_reconciliation(situation)
         text = ". ".join(map(_describe_failure, members))
         may_be_hidden = any(
-            member.may_vote and not member.is_responding and not member.has_known_cause for member in members
+            member.may_vote and not member.is_responding and not (member.has_known_cause or member.divergence)
+            for member in members
         )
         remedy = (
             f"a restart has not helped. If clients can reach it, {ACCESS_REMEDY}" if may_be_hidden else ""

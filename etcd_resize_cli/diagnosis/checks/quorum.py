@@ -33,7 +33,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     if situation.report.recovering:
         text = "a repair or a restore has not finished, so the stack accepts no change"
         yield Finding("quorum", text, actions=(REPAIR,))
-    if assessment.quorum == Quorum.PRESENT:
+    if assessment.quorum == Quorum.PRESENT or is_split_without_majority(situation):
         return
     for leader in situation.slowness.slow:
         text = (
@@ -64,6 +64,16 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     )
 
 
+def is_split_without_majority(situation: Situation) -> bool:
+    """Return whether the functions see no quorum because the members belong to different clusters.
+
+    The functions of release 0.8 and earlier then report nothing but that fact.
+    """
+    report = situation.report
+    is_unattributed = report.divergences is None and bool(report.select_problems("split"))
+    return not report.has_quorum and (is_unattributed or situation.assessment.needs_choice_of_data)
+
+
 def _suggest_remedy_for_silence(voters: Collection[AssessedMember]) -> str:
     """Return the remedy for voters that do not answer. A firewall is suspected only if no other cause is known."""
     if voters and all(voter.has_known_cause for voter in voters):
@@ -78,6 +88,8 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
     """
     report, voters = situation.report, situation.assessment.voters
     if not report.state or situation.assessment.quorum == Quorum.PRESENT or report.recovering:
+        return ""
+    if is_split_without_majority(situation):
         return ""
     can_start_instance = any(voter.instance and voter.instance.is_stopped for voter in voters)
     if report.links and report.links.is_partitioned() and not can_start_instance:

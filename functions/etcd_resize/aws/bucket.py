@@ -40,6 +40,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
+from etcd_resize.model.snapshot_names import is_split_snapshot
 
 _REGIONAL_ENDPOINT_CONFIG = Config(
     signature_version="s3v4", s3={"addressing_style": "virtual", "us_east_1_regional_endpoint": "regional"}
@@ -448,7 +449,9 @@ class SnapshotStore(ObjectStore):
         return (last[0]["LastModified"].timestamp(), f"s3://{self._name}/{last[0]['Key']}") if last else None
 
     def _list_snapshots_oldest_first(self, cluster: str) -> list[dict[str, Any]]:
-        return sorted(self._list_objects(f"{cluster}/snapshots/"), key=itemgetter("LastModified", "Key"))
+        entries = self._list_objects(f"{cluster}/snapshots/")
+        own_entries = (entry for entry in entries if not is_split_snapshot(entry["Key"]))
+        return sorted(own_entries, key=itemgetter("LastModified", "Key"))
 
     def list_snapshot_uris(self, cluster: str) -> list[str]:
         """Return the URIs of all snapshots of the cluster, oldest first."""

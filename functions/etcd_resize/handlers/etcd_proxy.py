@@ -31,6 +31,7 @@ from etcd_resize.model import snapshot_names
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
+    SPLIT_PROBLEM,
     ClusterView,
     Credentials,
     Identity,
@@ -93,17 +94,22 @@ def read_cluster_status_and_test_voters(
     The result also has the members' metrics, and says whether etcd lets the Lambda functions administer the cluster.
     Nothing is written if ``key`` is empty. No voter is tested if the cluster has an ID other than ``cluster_id``.
     """
-    view = etcd.observe_cluster()
+    view = etcd.observe_cluster(cluster_id)
     if _get_slowest_read_seconds(view) > SLOW_READ_THRESHOLD_SECONDS:
         # The first read may have begun when a slow volume had almost finished a write. The next read waits for a
         # whole write.
-        view = max(view, etcd.observe_cluster(), key=_get_slowest_read_seconds)
+        view = max(view, etcd.observe_cluster(cluster_id), key=_get_slowest_read_seconds)
     if view.cluster_id != cluster_id:
         return operations.ExaminationWithStatuses(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
     with ThreadPoolExecutor(1, thread_name_prefix="metrics") as pool:
         # A member's other client URLs are DNS names, which may lead to a different member.
-        urls = [url for member in view.voters for url in member.client_urls[:1]]
+        urls = [
+            url
+            for member in view.voters
+            if member.health.problem != SPLIT_PROBLEM
+            for url in member.client_urls[:1]
+        ]
         metrics = pool.submit(fetch_metrics_and_watch_suspect_links, etcd, clock, urls, view)
         voter_tests = tuple(
             _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters

@@ -25,6 +25,7 @@ from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import housekeeping
+from etcd_resize.planning.health.comparison import check_is_snapshot_source
 from etcd_resize.planning.recovery.sources import check_is_current_cluster
 
 logger = logging.getLogger(__name__)
@@ -65,17 +66,18 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
     The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
     the offsite bucket.
 
-    Raises Refused if a cluster answers that a recovery has replaced, or that has none of the stack's members. A later
-    repair would otherwise take the snapshot of the wrong data for the newest one.
+    Raises Refused if a cluster answers that a recovery has replaced, that has split off, or that has none of the
+    stack's members. A later repair would otherwise take the snapshot of the wrong data for the newest one.
     """
     response: operations.UpkeepResponse = {}
 
     def read_view_of_current_cluster() -> ClusterView:
-        view, state = context.read_view(), context.stack.state
+        view, state = context.read_view_without_split_members(), context.stack.state
         if state.recovery.number:
             check_is_current_cluster(state, view)
         if not view.has_any_host(state.quotas.keys()):
             raise Refused("the cluster that answers has none of the stack's members", CHECK_STATUS_REMEDY)
+        check_is_snapshot_source(state, view)
         return view
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:

@@ -54,10 +54,11 @@ from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.certificate_operations import ClientOperation, RenewStackCertificates
+from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.prefix_restore import PrefixRestoreRequest
 from etcd_resize.model.records import State, parse_stack_name
 from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.recovery import prefix_restore, procedure
+from etcd_resize.recovery import isolation, prefix_restore, procedure
 from etcd_resize.resources import cluster, member
 from etcd_resize.resources.settings.handler import (
     build_rollback_response_without_storing,
@@ -204,6 +205,10 @@ def handler(event: object, context: Any) -> Attributes | None:
     if isinstance(event, dict) and RecoveryRequest.envelope in event:
         return procedure.handle_recovery_request(
             create_services(), event[RecoveryRequest.envelope], get_time_budget(context)
+        )
+    if isinstance(event, dict) and IsolationRequest.envelope in event:
+        return isolation.handle_isolation_request(
+            create_services(), event[IsolationRequest.envelope], get_time_budget(context)
         )
     if isinstance(event, dict) and PrefixRestoreRequest.envelope in event:
         folder = PrefixRestoreFolder(os.environ["BUCKET"])

@@ -82,6 +82,7 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
         data_lost="gone" in lines,
         stopped=revision is not None,
         revision=revision or 0,
+        database_revision=_find_integer(details, "database-revision") or None,
         upload=_parse_upload_result(details),
         supports_drain="drains" in lines,
     )

@@ -34,6 +34,7 @@ from etcd_resize.planning.replacement.refresh import (
     plan_refresh,
 )
 from etcd_resize.planning.replacement.self_update import (
+    DIVERGED_CAUSE,
     REFRESH_PARAMETER,
     find_self_update_problem,
     wait_if_stack_busy,
@@ -92,6 +93,7 @@ def heal_dead_member(
             stack=services.stacks.describe(stack.name),
             snapshot_age_ratio=report.snapshot_age_ratio,
             failed_zones=_try_list_failed_zones(stack) if current.members else frozenset(),
+            divergences=report.observed.comparison.divergences,
         )
         plan = plan_healing(healing, replace_after)
         step = _choose_admitted_step(stack, view, plan.steps)
@@ -133,7 +135,9 @@ def heal_dead_member(
             if healing.lacks_capacity(desired)
         )
         obstacle = find_self_update_problem(healing.stack)
-        is_blocked = bool(obstacle) or (isinstance(step, Wait) and step.cause == FAILED_ZONE_CAUSE)
+        is_blocked = bool(obstacle) or (
+            isinstance(step, Wait) and step.cause in {FAILED_ZONE_CAUSE, DIVERGED_CAUSE}
+        )
         warnings = (*retirement_warnings, *capacity_warnings, *filter(None, [obstacle]))
         return AutomationStatus(step, warnings, is_blocked)
 
@@ -255,6 +259,7 @@ def replace_outdated_members_if_due(
             release=_get_etcd_version_for_new_members(stack, view.version),
             snapshot_age_ratio=report.snapshot_age_ratio,
             healing=report.healing.step_text if report.healing else "",
+            divergences=report.observed.comparison.divergences,
         )
         plan = plan_refresh(refreshing, days, hour)
         step = plan.steps[0] if plan.steps else None

@@ -7,12 +7,14 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
+from etcd_resize.engine.comparison import compare_and_confirm
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
+from etcd_resize.planning.health.comparison import ComparisonInput
 from etcd_resize.planning.health.links import (
     add_agent_reports,
     build_links_from_metrics,
@@ -63,7 +65,7 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
     if state.cluster_id != view.cluster_id:
         own_id, other_id = format_hex_id(state.cluster_id), format_hex_id(view.cluster_id)
         difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
-        return replace(observed, problem=Problem("foreign", difference))
+        return replace(observed, problem=Problem("foreign", difference), foreign_view=view)
     return replace(
         observed,
         view=view,
@@ -123,13 +125,15 @@ def add_live_data(stack: Stack, observed: Observations) -> Observations:
     return replace(observed, live_data=replace(live_data, revisions=revisions))
 
 
-def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:
-    """Return a copy of the observations with the history, including this check. Store a changed history if asked.
+def add_comparison_and_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:
+    """Return a copy of the observations with the comparison of the members, and the history including this check.
 
-    The report does not depend on the history, so an error of S3 is only logged. There is no history during a repair,
-    which stops members on purpose, or while the functions cannot see whether the members are up.
+    A changed history is stored if asked. The report does not depend on the history, so an error of S3 is only logged.
+    There is no history during a repair, which stops members on purpose, or while the functions cannot see whether the
+    members are up.
     """
-    if observed.state.recovery.unfinished or not (observed.view or observed.no_member_responds):
+    state, view = observed.state, observed.view or observed.foreign_view
+    if state.recovery.unfinished or not (view or observed.no_member_responds):
         return observed
     state_store = stack.services.state_store
     try:
@@ -145,13 +149,24 @@ def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observa
     # Most checks find no dropout, and need not read the planned restarts.
     if any(observed.now in member.dropouts for member in history.members.values()):
         history = build_history(restarted=_list_restarted_members(stack, observed.now))
+    comparison = compare_and_confirm(
+        stack,
+        ComparisonInput(
+            state,
+            view,
+            observed.instance_statuses,
+            previous.get_divergences(state.cluster_id),
+            newest_snapshot=observed.snapshot,
+        ),
+    )
+    history = replace(history, divergences=comparison.divergences)
     if store and history != previous:
         try:
             if not state_store.write_health_history(stack.prefix, history):
                 logger.info("the stored history of the health checks has changed, so it is kept")
         except Refused as error:
             logger.warning("cannot store the history of the health checks: %s", error)
-    return replace(observed, history=history)
+    return replace(observed, history=history, comparison=comparison)
 
 
 def _list_restarted_members(stack: Stack, now: float) -> Collection[str]:

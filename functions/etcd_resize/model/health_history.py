@@ -1,13 +1,16 @@
 """Define what the health check remembers between its runs, in ``history.json``.
 
 etcd's counters only say how often something has happened since the process started. The history keeps their last
-values, so that the next check can tell what has happened recently. Losing the history loses nothing else.
+values, so that the next check can tell what has happened recently. It also remembers the diverged members, so
+that they are not mistaken for dead ones after they have stopped.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+
+from etcd_resize.model.divergence import Divergence
 
 PLANNED_RESTARTS_OBJECT_NAME = "planned-restarts.json"
 
@@ -41,6 +44,11 @@ class HealthHistory:
     """The history of each voter, by its hexadecimal ID."""
     links_broken_since: float | None = None
     """The time since which every check has found a broken link, or None if the last check found none."""
+    divergences: tuple[Divergence, ...] = ()
+
+    def get_divergences(self, cluster_id: int) -> tuple[Divergence, ...]:
+        """Return the diverged members, unless a recovery has replaced the cluster since they were found."""
+        return self.divergences if self.cluster_id == cluster_id else ()
 
 
 @dataclass(frozen=True)

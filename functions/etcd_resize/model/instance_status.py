@@ -84,6 +84,8 @@ class InstanceStatus:
     """Whether a command has stopped etcd. It stays stopped until another command starts it."""
     revision: int = 0
     """The revision of the data while etcd is stopped, or 0 if there is no readable data."""
+    database_revision: int | None = None
+    """The revision in the database file of an etcd that has exited, or None if it runs or the revision is unknown."""
     upload: UploadResult | None = None
     """The result of the last upload, or None for an instance of release 0.5 or older. Such an instance can neither
     upload its data nor resume after its etcd was stopped."""

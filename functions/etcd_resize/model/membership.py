@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Refused, Retryable
+from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Retryable
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import json_keys
@@ -165,6 +165,8 @@ UNKNOWN_MEMBER_LABEL = "an unknown member"
 """The label in an alarm's description if etcd does not know which member is affected."""
 TIMEOUT_PROBLEM = "no answer in time"
 """The problem that is reported for a member that does not respond before the timeout."""
+SPLIT_PROBLEM = "its address answers for another cluster"
+"""The problem that is reported for a listed member whose etcd has split off."""
 TLS_PROBLEM_PREFIX = "TLS: "
 """The start of the problem that is reported for a member that is reachable, but presents or requires a different
 certificate."""
@@ -208,6 +210,8 @@ class Health:
     """The duration of the linearizable read, or 0 if there was none."""
     downgrade_target: str = ""
     """The version that ``etcdctl downgrade enable`` has set, or empty if the member reports no downgrade."""
+    revision: int = 0
+    """The revision of the member's keys, or 0 if it is unknown."""
 
 
 @dataclass(frozen=True)
@@ -255,6 +259,17 @@ def strip_member_ids(text: str) -> str:
 
 
 @dataclass(frozen=True)
+class Outsider:
+    """An etcd that answers at one of the endpoints, but not as a member of the cluster that a view describes."""
+
+    url: str
+    cluster_id: int
+    revision: int
+    has_split: bool
+    """Whether it belongs to another cluster. Otherwise, it may simply not have noticed its removal."""
+
+
+@dataclass(frozen=True)
 class ClusterView:
     """The members and health of a cluster at one point in time."""
 
@@ -266,6 +281,7 @@ class ClusterView:
     """The descriptions of the active alarms, such as ``NOSPACE on etcd-2``."""
     links: PeerLinks | None = None
     """The connections between the voters, or None if they have not been examined."""
+    outsiders: tuple[Outsider, ...] = ()
 
     @property
     def voters(self) -> tuple[Member, ...]:
@@ -293,6 +309,12 @@ class ClusterView:
         """Return the lowest etcd version among the members that responded."""
         versions = [member.health.version for member in self.members if member.health.version]
         return min(versions, key=_parse_version_numbers, default="")
+
+    @property
+    def revision(self) -> int:
+        """Return the highest revision among the members that serve, or else among all. It is 0 if it is unknown."""
+        serving = [member for member in self.members if member.health.serving]
+        return max((member.health.revision for member in serving or self.members), default=0)
 
     @property
     def downgrade_target(self) -> str:
@@ -396,6 +418,7 @@ def build_probe(status: Any, raw_members: Iterable[Any], problem: str, read_seco
             read_seconds=0.0 if problem else read_seconds,
             problem=problem or ("" if serving else "it knows no leader"),
             downgrade_target=status.downgradeInfo.targetVersion if status.downgradeInfo.enabled else "",
+            revision=status.header.revision,
         ),
         members=tuple(map(_parse_member, raw_members)),
         errors=tuple(status.errors),
@@ -433,7 +456,7 @@ def select_newest_member_list(probes: Mapping[str, Probe | str]) -> tuple[Member
 
     ``probes`` maps each client URL to its probe result, or to the reason why it did not respond.
 
-    Raises Retryable if no endpoint responded, and Refused if the endpoints belong to different clusters.
+    All probes must be from one cluster. Raises Retryable if no endpoint responded.
     """
     responses = {url: probe for url, probe in probes.items() if isinstance(probe, Probe)}
     if not responses:
@@ -447,28 +470,12 @@ def select_newest_member_list(probes: Mapping[str, Probe | str]) -> tuple[Member
                 f" If a certificate has expired, run {REPAIR_COMMAND}"
             )
         raise Retryable.from_problem(Problem(kind, f"no endpoint answers: {reasons}", remedy))
-    _check_same_cluster(responses)
     return max(responses.values(), key=_compute_freshness_sort_key).members
 
 
 def _compute_freshness_sort_key(probe: Probe) -> tuple[bool, bool, int]:
     """Return a sort key that is highest for the probe with the most up-to-date member list."""
     return (bool(probe.members), probe.health.serving and not probe.is_learner, probe.health.raft_index)
-
-
-def _check_same_cluster(responses: Mapping[str, Probe]) -> None:
-    """Raise Refused if the endpoints that responded belong to different clusters."""
-    url_by_cluster_id: dict[int, str] = {}
-    for url, probe in responses.items():
-        url_by_cluster_id.setdefault(probe.cluster_id, url)
-    if len(url_by_cluster_id) > 1:
-        details = ", ".join(
-            f"{url} to {format_hex_id(cluster_id)}" for cluster_id, url in url_by_cluster_id.items()
-        )
-        raise Refused(
-            f"the endpoints belong to different clusters: {details}",
-            "set ExistingEndpoints to those of one cluster",
-        )
 
 
 def build_cluster_view(listed_members: tuple[Member, ...], probes: Mapping[str, Probe | str]) -> ClusterView:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
@@ -178,6 +179,8 @@ class HealthReport:
     """The IDs of the instances that a recovery could not stop."""
     abandoned: tuple[str, ...] = ()
     """The names of the members that a recovery has left behind with the old cluster's data."""
+    divergences: tuple[Divergence, ...] | None = None
+    """The members that may have writes which the cluster lacks. Up to release 0.8, the members were not compared."""
     problems: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     """The ``findings`` as sentences, which the command of release 0.5 reads."""

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 _FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
+_SPLIT_PREFIX = f"{_FINAL_PREFIX}split-"
 _TIMESTAMP_PATTERN = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
 _SNAPSHOT_NAME_PATTERN = re.compile(rf"{_TIMESTAMP_PATTERN.pattern}r([0-9]+)-")
 
@@ -33,6 +34,16 @@ def format_name_prefix(now: float, *, last: bool) -> str:
     the final snapshot of a cluster. The rest of the name is added after the member has reported its revision.
     """
     return (_FINAL_PREFIX if last else "") + datetime.fromtimestamp(now, UTC).strftime(_TIME_FORMAT)
+
+
+def format_split_name_prefix(now: float) -> str:
+    """Format the start of the name under which a diverged member's database is saved. Such a file never expires."""
+    return _SPLIT_PREFIX + format_name_prefix(now, last=False)
+
+
+def is_split_snapshot(uri: str) -> bool:
+    """Return whether a snapshot has the data of a diverged member, so that it never counts as the newest one."""
+    return uri.rpartition("/")[2].startswith(_SPLIT_PREFIX)
 
 
 def format_name(prefix: str, revision: int, member: str) -> str:

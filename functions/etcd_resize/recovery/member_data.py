@@ -16,13 +16,14 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
-from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
+from etcd_resize.instance.agent import build_database_upload_command, build_resume_command, build_stop_command
 from etcd_resize.model.instance_status import InstanceStatus, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.records import State
 from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.sources import (
     find_current_members,
     is_current_cluster,
@@ -106,6 +107,23 @@ class MemberDataClient:
         }
         newest = max(revisions, key=revisions.__getitem__, default=None)
         return newest if newest and revisions[newest] >= max(min_revision, 1) else None
+
+    def stop_etcd(self, member: DesiredMember) -> None:
+        """Tell the member's instance to stop etcd, and to keep it stopped across reboots."""
+        status = self._get_instance_status(member)
+        if not status.upload:
+            reason = "is too old to upload its data" if status.is_known else "does not answer"
+            raise Refused(f"the agent of {member.name} {reason}", "")
+        self._send_command_with_retries(member, build_stop_command(self._build_command_credentials(member)))
+
+    def wait_until_stopped(self, member: DesiredMember) -> InstanceStatus:
+        """Wait until the member's instance has carried out ``stop_etcd``, and return its status."""
+        reason = f"{member.name} has not stopped its etcd yet"
+        wait = Wait("rest", reason, ETCD_STOP_TIMEOUT_SECONDS, poll_quickly=True)
+        return ControlLoop({}, self.stack.services.clock, self.deadline).run(
+            lambda: self._get_instance_status(member),
+            lambda status, _: Plan("stop a member", () if status.stopped else (wait,)),
+        )
 
     def resume_etcd(self, member: DesiredMember) -> None:
         """Tell the member's instance to start etcd again after a recovery has stopped it.

@@ -15,6 +15,7 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine.ca_import import backfill_peer_name_checks
+from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.deletion import take_final_snapshot_and_unprotect_instances
 from etcd_resize.engine.departure import DepartedMemberAlarms, delete_stack_keys
 from etcd_resize.engine.dns import DnsPublisher
@@ -37,6 +38,7 @@ from etcd_resize.model.plan import Plan, ProtectInstance, PublishAddresses, With
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning import resize
+from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize.planning.recovery.fencing import prune_unstopped_instances
 from etcd_resize.planning.recovery.sources import check_is_current_cluster
 from etcd_resize.planning.resize import DesiredState, ObservedState
@@ -328,6 +330,9 @@ class ClusterReconciler:
             if number < MAX_PENDING_JOINS or self.executor.statuses[candidate].state != READY
         ]
         view = self._read_view_and_verify_cluster_id(gateway, identities if is_poll_due else ())
+        # A member can be replaced without a change of the settings, and then no preflight check has compared it.
+        if view and not (self._last_view or self._is_rollback) and self._request.action == "Update":
+            check_diverged_data_is_saved(find_divergences(self._stack, self._stack.state, view))
         members = {
             desired.identity: view and view.find_member_by_url(desired.identity.peer_url)
             for desired in self._desired_members

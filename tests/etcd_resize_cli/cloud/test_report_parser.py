@@ -12,6 +12,7 @@ from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, build_scena
 from tests.support.fakes.situations import parse_situation
 
 SCENARIOS_WITHOUT_LEGACY_ADVICE = {
+    "peer URL",
     "client",
     "uninformed",
     "bad snapshot",
@@ -29,7 +30,7 @@ SCENARIOS_WITHOUT_LEGACY_ADVICE = {
 """The scenarios for which no command is recommended if the functions are of release 0.5 or older."""
 
 
-@pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
+@pytest.mark.parametrize("trouble", sorted(FAILURE_SCENARIOS.keys() - {"split"}))
 def test_messages_of_release_0_5_are_recognized_or_printed(trouble: str) -> None:
     """The functions of release 0.5 write the same messages as the current ones, as test_findings_rewording.py shows."""
     report = build_scenario_report(trouble)

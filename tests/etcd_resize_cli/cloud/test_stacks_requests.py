@@ -15,6 +15,7 @@ from etcd_resize.handlers import maintenance
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.model import certificate_operations as certificates
 from etcd_resize.model import maintenance_operations as upkeep
+from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.operation import FunctionOperation
 from etcd_resize.model.prefix_restore import PrefixRestoreRequest
 from etcd_resize.model.recovery_request import RecoveryRequest
@@ -92,6 +93,9 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
     (PrefixRestoreRequest("s", "r", "create-secret", "", "Lw==", "s3://b/k"), "resize",
      {"restore_prefix": {"stack": "s", "run": "r", "action": "create-secret", "proof": "", "prefix": "Lw==",
                          "source": "s3://b/k", "overwrite": False, "plan": None}}, {}),
+    # Release 0.9 has added this request.
+    (IsolationRequest("s", ("etcd-1",)), "resize", {"isolate": {"stack": "s", "members": ["etcd-1"]}},
+     {"etcd-1": "s3://b/k"}),
 ]  # fmt: skip
 """Each request with the function, the event and a response of release 0.8. Never change the JSON."""
 

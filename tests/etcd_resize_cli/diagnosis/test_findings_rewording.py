@@ -104,6 +104,8 @@ def test_command_of_release_0_5_understands_current_health_reports(tmp_path: Pat
         **dict.fromkeys(
             ("password", "client", "uninformed", "old version", "architecture", "deleted files"), ""
         ),
+        "split": "etcd-resize restart etcd-2",
+        "peer URL": "",
         "failed update": "etcd-resize replace etcd-2",
     }
     for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):

@@ -91,7 +91,7 @@ def test_program_that_answers_at_a_taken_port_does_not_hide_the_cause(
     printed, command = run_status(world)
     assert ("etcd-2: another program has taken its port" in printed, command) == (True, REPLACE)
 
-    def find_two_clusters(_: FakeGateway) -> None:
+    def find_two_clusters(*_: object) -> None:
         raise Refused("the endpoints belong to different clusters", "")
 
     monkeypatch.setattr(FakeGateway, "observe_cluster", find_two_clusters)
@@ -203,7 +203,7 @@ def test_closed_peer_port_is_named_and_no_repair_is_suggested(
 ) -> None:
     """With authentication, no member reports its status without a quorum, but each still serves its metrics."""
 
-    def refuse_login(_: FakeGateway) -> None:
+    def refuse_login(*_: object) -> None:
         raise Retryable("no endpoint answers: resizer cannot log in, which needs a quorum")
 
     world.cut_links((1, 2), (1, 3), (2, 3))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
@@ -20,19 +20,24 @@ from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
 from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
+    SPLIT_PROBLEM,
     ClusterView,
     Credentials,
     Health,
     Member,
+    Outsider,
+    Probe,
     User,
     build_client_url,
     build_peer_url,
     compute_quorum_size,
     format_hex_id,
     is_tls,
+    parse_host,
 )
 from etcd_resize.model.port_probes import PortProbe, PortProbes
 from etcd_resize.model.records import KeyspaceSummary
+from etcd_resize.model.split_brain import choose_reference_probe
 from tests.support.fakes.clock import FakeClock
 
 SERVING = Health(serving=True, reachable=True, version="3.5.16")
@@ -105,6 +110,10 @@ class FakeCluster:
     downgrade_target: str = ""
     elects_at: float = 0.0
     """The time before which there is no leader, even if all members are up."""
+    revision: int = 0
+    """The revision of the members that serve, or 0 if they report none."""
+    split: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """The cluster ID and the revision of each address that answers for another cluster. Its member must be down."""
 
     @classmethod
     def bootstrap(
@@ -194,7 +203,10 @@ class FakeCluster:
                 db_size=size,
                 db_in_use=in_use,
                 downgrade_target=self.downgrade_target,
+                revision=self.revision,
             )
+        if member.hosts & self.split.keys():
+            return replace(DOWN, problem=SPLIT_PROBLEM)
         return _replace_cached(DOWN, reachable=member.started and member.id not in self.down)
 
     @property
@@ -228,7 +240,36 @@ class FakeGateway:
     endpoints: tuple[str, ...]
     user: User | None = None
 
-    def observe_cluster(self) -> ClusterView:
+    def observe_cluster(self, cluster_id: int = 0) -> ClusterView:
+        """Return the view. Which of several clusters it shows is decided as in the real client."""
+        split = {member.client_urls[0]: member for member in self._list_split_members()}
+        if not split:
+            return self._observe_own_cluster()
+        views = {
+            url: ClusterView(self.cluster.split[parse_host(url)][0], (member,), has_quorum=True)
+            for url, member in split.items()
+        }
+        outsiders = [Outsider(url, *self.cluster.split[parse_host(url)], has_split=True) for url in split]
+        with suppress(Retryable):
+            own = self._observe_own_cluster()
+            views |= {member.client_urls[0]: own for member in own.members if member.health.reachable}
+        probes = {
+            url: Probe(view.cluster_id, 0, is_learner=False, health=SERVING, members=(), errors=())
+            for url, view in views.items()
+        }
+        reference = choose_reference_probe(probes, self.endpoints, cluster_id)
+        view = next(views[url] for url, probe in probes.items() if probe is reference)
+        return replace(view, outsiders=tuple(outsiders))
+
+    def _list_split_members(self) -> list[Member]:
+        return [
+            replace(member, health=replace(SERVING, leader=member.id, revision=revision))
+            for address, (_, revision) in self.cluster.split.items()
+            for member in self.cluster.members
+            if address in member.hosts
+        ]
+
+    def _observe_own_cluster(self) -> ClusterView:
         cluster = self.cluster
         cluster.elect_leader()
         reached = [

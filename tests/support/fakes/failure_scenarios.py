@@ -111,6 +111,20 @@ def remove_third_member(world: MonitoredStack) -> None:
     world.etcd.connect([world.etcd.members[0].client_urls[0]]).remove(world.etcd.members[2])
 
 
+def split_off_second_member(world: MonitoredStack) -> None:
+    world.kill(2)
+    world.etcd.revision, world.etcd.split = 40, {"10.0.0.3": (0xBAD, 50)}
+
+
+def change_peer_url(world: MonitoredStack) -> None:
+    world.etcd.members[1] = replace(world.etcd.members[1], id=0xB, peer_urls=("http://10.0.0.3:2390",))
+
+
+def roll_back_volumes(world: MonitoredStack) -> None:
+    world.etcd.revision = 40
+    world.bucket.snapshots.append("s3://bucket/etcd/snapshots/20261220T155503Z-r50-etcd-2.db")
+
+
 def lose_quorum(world: MonitoredStack) -> None:
     world.kill(2)
     world.kill(3)
@@ -206,6 +220,9 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
     "dead": (lambda world: world.kill(2), "etcd-resize restart etcd-2"),
     "emptied": (lambda world: world.unmount_data(2), "etcd-resize replace etcd-2"),
     "removed": (remove_third_member, "etcd-resize replace etcd-3"),
+    "split": (split_off_second_member, "etcd-resize repair"),
+    "peer URL": (change_peer_url, "etcdctl member update b --peer-urls=http://10.0.0.3:2380"),
+    "rolled back": (roll_back_volumes, ""),
     "no quorum": (lose_quorum, "etcd-resize repair"),
     "slow": (slow_down_third_member, "etcd-resize replace etcd-3"),
     "starved": (lambda world: world.stop_etcd(2, cpu=CpuSample(90, 900)), "etcd-resize restart etcd-2"),

@@ -32,6 +32,7 @@ from etcd_resize.model.report import StoredMember
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.serialization import from_dict, to_dict, to_json
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
+from etcd_resize.recovery.isolation import handle_isolation_request
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
@@ -321,6 +322,8 @@ class SimulatedStack(FakeStack):
             return run_maintenance_action(self.stack(), event, self.budget)
         if event == {"renew": True}:
             return renew_certificates_of_all_stacks(self.create_services())
+        if "isolate" in event:
+            return handle_isolation_request(self.create_services(), event["isolate"], self.budget)
         return handle_recovery_request(self.create_services(), event["recover"], self.budget)
 
 

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import etcd3
@@ -39,6 +40,7 @@ from etcd_resize.model.membership import (
     replace_probe_problem,
     select_newest_member_list,
 )
+from etcd_resize.model.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
 
 _T = TypeVar("_T")
 LEARNER_PROBE_TIMEOUT_SECONDS = 0.3
@@ -80,10 +82,12 @@ class ClusterSession:
         """The ID of the member that last responded at each endpoint. A DNS name can resolve to several members."""
         self._last_wake_time = float("-inf")
 
-    def observe_cluster(self) -> ClusterView:
+    def observe_cluster(self, cluster_id: int = 0) -> ClusterView:
         """Probe all members, including newly discovered ones, and return the current view of the cluster.
 
-        Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
+        Raises Retryable if no endpoint responds. If the client's endpoints belong to different clusters, the view
+        prefers the one with the expected ``cluster_id``, and without that ID, this raises Refused. A discovered member
+        that belongs to another cluster counts as unhealthy.
         """
         probes = self._probe_endpoints_and_log_in_if_needed(
             dict.fromkeys((*self._seed_endpoints, *self._discovered_endpoints))
@@ -91,7 +95,10 @@ class ClusterSession:
         if self._is_token_blocking_reads(probes):
             self._discard_tokens()
             probes = self._probe_endpoints_and_log_in_if_needed(probes)
-        members = select_newest_member_list(probes)
+        if cluster_id:
+            probes |= self._probe_hanging_endpoints_with_own_tokens(probes)
+        reference = choose_reference_probe(probes, self._seed_endpoints, cluster_id)
+        members = select_newest_member_list(mask_other_clusters(probes, reference))
         for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
             # A new member has started at this URL.
             if self._removed_id_by_url.get(url, member_id) != member_id:
@@ -101,10 +108,12 @@ class ClusterSession:
         probes |= self._probe_endpoints_and_log_in_if_needed(
             url for url in self._discovered_endpoints if url not in probes
         )
+        outsiders = list_outsiders(probes, reference, members)
+        probes = mask_other_clusters(probes, reference)
         self._member_id_by_url |= {
             url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)
         }
-        view = build_cluster_view(members, probes)
+        view = replace(build_cluster_view(members, probes), outsiders=outsiders)
         self._members = view.members
         self._healthy_voters = tuple(
             sorted(
@@ -178,6 +187,28 @@ class ClusterSession:
         return any(
             result is not None for result in self._pool.map(self._try_detect_authentication, hanging_urls)
         )
+
+    def _probe_hanging_endpoints_with_own_tokens(
+        self, probes: Mapping[str, Probe | str]
+    ) -> dict[str, Probe | str]:
+        """Log in at each endpoint that has timed out, and probe it again if that succeeds.
+
+        A member that was restored by hand has a short log, so it lets the tokens of the other members hang.
+        """
+        user = self._user
+        if not (user and self._interceptor.token):
+            return {}
+
+        def log_in_and_probe(url: str) -> Probe | str:
+            connection = self._get_connection(url)
+            try:
+                connection.interceptor.token = connection.authenticate(user)
+            except grpc.RpcError:
+                return TIMEOUT_PROBLEM
+            return self._probe_endpoint(url)
+
+        urls = [url for url, probe in probes.items() if probe == TIMEOUT_PROBLEM]
+        return dict(zip(urls, self._pool.map(log_in_and_probe, urls), strict=True))
 
     def _try_detect_authentication(self, url: str) -> bool | None:
         """Return whether authentication is enabled, or None if the member does not tell, as without a quorum."""

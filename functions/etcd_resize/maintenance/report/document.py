@@ -81,6 +81,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
             for managed in state.members
             if managed.identity.address in state.recovery.abandoned_addresses
         ),
+        divergences=observed.comparison.divergences,
         problems=tuple(map(str, report.problems)),
         warnings=tuple(map(str, warnings)),
         findings=ReportedFindings(report.problems, (*warnings, *_describe_pending_automatic_actions(report))),

@@ -23,6 +23,7 @@ from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
 from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
 from etcd_resize.planning.health.causes import find_causes
+from etcd_resize.planning.health.comparison import Comparison
 from etcd_resize.planning.health.evidence import MemberEvidence
 
 DAY_SECONDS = 86400.0
@@ -38,6 +39,10 @@ class Observations:
     """The stored state of the stack."""
     view: ClusterView | None = None
     """None if no member of the cluster responds, or if etcd rejects the functions' user."""
+    foreign_view: ClusterView | None = None
+    """The cluster that answers instead, if no member has the stored cluster ID."""
+    comparison: Comparison = field(default_factory=Comparison)
+    """How the members differ from the records and from each other."""
     problem: Problem | None = None
     """Why no member responds, or why etcd does not let the functions take snapshots or change members."""
     locked_out: bool = False
@@ -132,13 +137,14 @@ class Observations:
     @property
     def causes(self) -> list[Problem]:
         """Return why the stack's members are not healthy."""
+        explained = {problem.member for problem in self.comparison.problems}
         members = self.evidence
         if not (self.view or self.no_member_responds):
             # Something answers, but is of no use. Only an agent can tell that its own etcd is down.
             members = [
                 member for member in members if member.status.fatal_error or member.status.port_conflict
             ]
-        return [*find_causes(members, self.links)]
+        return [cause for cause in find_causes(members, self.links) if cause.member not in explained]
 
     @property
     def copy_age(self) -> float | None:

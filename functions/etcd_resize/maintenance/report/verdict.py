@@ -64,12 +64,13 @@ def build_report(observed: Observations) -> HealthCheck:
         text = f"{format_member_name_address_and_instance(missing)} should be in the cluster, and is not"
         problems.append(Problem("stray", text, member=missing.name))
     problems += filter(None, [find_partition(observed.links), observed.problem])
+    problems += observed.comparison.problems
     if not problems and len(own) != size:
         problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
     is_serving = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not is_serving else DEGRADED if problems else HEALTHY
     snapshot_age_ratio = compute_snapshot_age_ratio(observed)
-    warnings = tuple(find_warnings(members, observed))
+    warnings = (*observed.comparison.warnings, *find_warnings(members, observed))
     return HealthCheck(
         observed,
         verdict,

@@ -12,8 +12,15 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.membership import ClusterView, Member, compute_quorum_size, format_hex_id
+from etcd_resize.model.membership import (
+    SPLIT_PROBLEM,
+    ClusterView,
+    Member,
+    compute_quorum_size,
+    format_hex_id,
+)
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.report import (
     HealthReport,
@@ -43,7 +50,7 @@ class Condition(StrEnum):
     UNSEEN = auto()
     """It does not answer, and nothing proves that it is down."""
     DOWN = auto()
-    """EC2, its agent or etcd's list of members shows that it does not run."""
+    """EC2, its agent or etcd's list of members shows that it does not run, or its etcd serves another cluster."""
     LOST = auto()
     """Its instance or its data no longer exists."""
 
@@ -78,6 +85,8 @@ class AssessedMember:
     figures: MemberFigures
     cause: Problem | None
     instance: MemberInstance | None
+    divergence: Divergence | None = None
+    """The evidence that the member may have writes which the cluster lacks."""
 
     @property
     def is_serving(self) -> bool:
@@ -130,6 +139,24 @@ class Assessment:
     def unhealthy_voters(self) -> list[AssessedMember]:
         """Return the voters that etcd lists, and that do not serve."""
         return [voter for voter in self.voters if self.report.members and not voter.is_serving]
+
+    @property
+    def unsaved_members(self) -> list[AssessedMember]:
+        """Return the diverged members whose databases have not been saved."""
+        return [member for member in self.members if member.divergence and not member.divergence.snapshot]
+
+    @property
+    def needs_choice_of_data(self) -> bool:
+        """Return whether members have diverged, and no majority settles whose data is right."""
+        divergences = self.report.divergences or ()
+        if any(divergence.is_contested for divergence in divergences):
+            return True
+        others = [voter for voter in self.voters if not voter.divergence]
+        return (
+            bool(divergences)
+            and not self.report.has_quorum
+            and len(others) < compute_quorum_size(len(self.voters))
+        )
 
     def find_member(self, name: str) -> AssessedMember | None:
         """Return the member that a user means by this name.
@@ -222,6 +249,10 @@ def _assess_member(
         figures=figures,
         cause=cause,
         instance=instance,
+        divergence=next(
+            (entry for entry in report.divergences or () if stored and entry.instance == stored.instance),
+            None,
+        ),
     )
 
 
@@ -237,6 +268,8 @@ def _assess_condition(
         return Condition.LOST if instance.is_terminated else Condition.DOWN
     if reported.healthy:
         return Condition.SERVING
+    if reported.problem == SPLIT_PROBLEM:
+        return Condition.DOWN
     # The figures are newer than the status, and a slow member may serve its metrics only.
     if reported.has_answered if figures.responding is None else figures.responding:
         return Condition.RESPONDING

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import TERMINATED, Ec2Status
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import (
@@ -28,6 +29,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.planning.replacement.self_update import (
     find_self_update_problem,
+    wait_if_members_diverged,
 )
 from etcd_resize.planning.rules import (
     format_member_labels,
@@ -71,6 +73,8 @@ class HealingState:
     if there is no maximum."""
     failed_zones: frozenset[str] = frozenset()
     """The availability zones that EC2 is known to report as impaired or unavailable."""
+    divergences: tuple[Divergence, ...] = ()
+    """The members that may have writes which the cluster lacks."""
 
     def lacks_capacity(self, desired: DesiredMember) -> bool:
         """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
@@ -133,7 +137,10 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
         return Plan(goal, (Wait("busy", f"the stack is being changed ({healing.stack.status})"),))
     if uncertainty:
         return Plan(goal, (uncertainty,))
-    restarts = tuple(step for desired in down if (step := _plan_instance_restart(healing, desired)))
+    # A diverged member that was stopped by hand would serve its clients again.
+    diverged = {divergence.instance for divergence in healing.divergences}
+    silent = [desired for desired in down if desired.instance not in diverged]
+    restarts = tuple(step for desired in silent if (step := _plan_instance_restart(healing, desired)))
     return Plan(goal, restarts or (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
 
 
@@ -181,7 +188,8 @@ def _plan_member_replacement(
 ) -> Step:
     """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
     return (
-        _wait_if_zone_failed(healing, desired)
+        wait_if_members_diverged(healing.divergences)
+        or _wait_if_zone_failed(healing, desired)
         or _wait_if_replacement_unsafe(healing.view, desired)
         or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or _wait_if_stack_blocked_or_snapshot_stale(healing, desired)

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPLACE_ALL_COMMAND
 from etcd_resize.etcd import releases
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import (
     Plan,
@@ -28,6 +29,7 @@ from etcd_resize.model.records import (
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
     find_self_update_problem,
+    wait_if_members_diverged,
     wait_if_stack_busy,
 )
 from etcd_resize.planning.rules import (
@@ -68,6 +70,8 @@ class RefreshState:
     if there is no maximum."""
     healing: str = ""
     """A description of what healing is doing or waiting for, or empty if there is nothing to heal."""
+    divergences: tuple[Divergence, ...] = ()
+    """The members that may have writes which the cluster lacks."""
 
 
 def is_in_refresh_window(now: float, hour: str) -> bool:
@@ -137,7 +141,8 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
     else:
         return Plan(goal)
     wait_step = (
-        _wait_if_operator_needed(state)
+        wait_if_members_diverged(state.divergences)
+        or _wait_if_operator_needed(state)
         or _wait_if_outside_refresh_window(state, reason, hour)
         or _wait_if_refresh_unsafe(state)
     )

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from etcd_resize.errors import Problem
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.plan import (
     Wait,
 )
@@ -12,6 +15,8 @@ from etcd_resize.model.records import (
 
 STABLE_STACK_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE")
 """The statuses of a stack whose last operation has succeeded."""
+DIVERGED_CAUSE = "diverged"
+"""The cause of a wait for a decision about the data of diverged members."""
 REFRESH_PARAMETER = "RefreshDays"
 """The stack parameter that enables the automatic refresh of all members."""
 HEAL_AFTER_MINUTES_CHOICES = (5, 10, 15, 20, 30, 45, 60, 120, 240, 480, 1440)
@@ -52,6 +57,17 @@ def find_self_update_problem(
             "stack", text, f"correct its cause and repeat it, or change only {parameter_name}", update_command
         )
     return None
+
+
+def wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None:
+    """Return a wait step if a member may have writes that the cluster lacks. A person must decide about those."""
+    if not divergences:
+        return None
+    names = ", ".join(divergence.member for divergence in divergences)
+    return Wait(
+        DIVERGED_CAUSE,
+        f"{names} may have writes that the cluster lacks, so no member is replaced automatically",
+    )
 
 
 def wait_if_stack_busy(stack: StackDescription) -> Wait | None:

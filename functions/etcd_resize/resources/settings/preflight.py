@@ -9,6 +9,7 @@ from etcd_resize.cloudformation.member_spec import (
     collect_user_configuration,
 )
 from etcd_resize.engine import existing_cluster, ownership
+from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import (
     Stack,
@@ -23,6 +24,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.advertised_urls import collect_dns_names
+from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
@@ -121,6 +123,10 @@ def _run_preflight_check(
 
     loop = ControlLoop({}, services.clock, services.clock.monotonic() + timeout)
     try:
-        return loop.run(observe, plan_preflight)
+        view = loop.run(observe, plan_preflight)
     except GaveUp as reason:
         raise Refused.from_problem(reason.problem) from reason
+    # Any other update leaves the members as they are. A stack of release 0.8 needs one before it can save their data.
+    if changes_members or not state.settled or state.external_endpoints or settings.endpoints:
+        check_diverged_data_is_saved(find_divergences(stack, state, view))
+    return view

@@ -4,6 +4,7 @@
 # The request is not signed, so the response contains nothing secret. It must work on a full or read-only disk, and
 # be cheap on a healthy member, because the functions ask every minute.
 . ./lib/common.sh
+. ./lib/database.sh
 . ./lib/obstacles.sh
 . ./lib/permissions.sh
 . ./lib/ports.sh
@@ -127,6 +128,7 @@ print_membership() {
     # etcd creates its write-ahead log as soon as the cluster knows the member.
     if [ -e "$WAL_DIR" ]; then
         echo "joined $(count_exits_since_join)"
+        [ -n "$etcd_uptime" ] || is_stopped || echo "database-revision $(read_database_revision)"
     elif [ -e "$JOINED_FILE" ] && [ -z "$(find_data_read_error)" ]; then
         echo gone
     fi

@@ -1,0 +1,349 @@
+"""Follow the advice of ``status`` after members have diverged, with the real command and functions in memory."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.snapshot_names import is_split_snapshot
+from etcd_resize_cli.deployment.risks import describe_data_risk
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.summary import format_health_headline
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.fakes.simulated_recovery import Database, Host, SimulatedOperations, SimulatedStack
+from tests.support.fakes.situations import parse_situation
+
+LONE_WRITE = -1.0
+"""A write that only a diverged member has."""
+
+
+class DivergingStack(SimulatedStack):
+    """A simulated stack whose members can be restored or forced by hand."""
+
+    def __init__(self, size: int = 3) -> None:
+        super().__init__()
+        self.resize(size)
+        self.write()
+        store_snapshot = self.bucket.verify_and_store_snapshot
+
+        def store_snapshot_with_content(cluster: str, name: str, uris: list[str], version: str) -> str:
+            uri = f"s3://bucket/{store_snapshot(cluster, name, uris, version)}"
+            if is_split_snapshot(name):
+                self.bucket.snapshots.pop()
+                self.files[name] = self.files[uris[0].rpartition("/")[2]]
+                self.bucket.restorations[uri] = replace(
+                    self.bucket.restorations[uris[0]], uri=uri, members=("etcd-1@10.0.0.2",)
+                )
+            return uri
+
+        self.bucket.verify_and_store_snapshot = store_snapshot_with_content  # type: ignore[method-assign]
+
+    def get_host(self, number: int) -> Host:
+        host = self.find_host(number)
+        assert host
+        return host
+
+    def add_lone_write(self, number: int, cluster_id: int) -> None:
+        """Give a member five more revisions than the others, as a member of this cluster."""
+        host = self.get_host(number)
+        host.machine.revision += 5
+        host.database = Database(cluster_id, host.machine.revision, host.database.writes | {LONE_WRITE})
+
+    def restore_by_hand(self, *numbers: int, together: bool = False) -> None:
+        for number in numbers:
+            self.add_lone_write(number, 0xBAD if together else 0xBAD0 + number)
+        self.synchronize()
+
+    def force_first_member(self) -> None:
+        """Make etcd-1 the only member, although the others have a write that it has missed."""
+        for number in range(2, len(self.member_entries) + 1):
+            self.add_lone_write(number, self.etcd.cluster_id)
+            self.get_host(number).has_crashed = True
+        del self.etcd.members[1:]
+        self.synchronize()
+
+    def synchronize(self) -> None:
+        super().synchronize()
+        self.etcd.revision = max((host.database.revision for host in self.list_serving_hosts()), default=0)
+        self.etcd.split = {
+            host.machine.identity.address: (host.database.cluster_id, host.database.revision)
+            for host in self.hosts.values()
+            if host.runs_etcd and host.database.cluster_id not in {0, self.etcd.cluster_id}
+        }
+
+    def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
+        exited = {host.machine.identity: host for host in self.hosts.values() if host.has_crashed}
+        statuses = super().get_statuses(identities)
+        return {
+            identity: replace(status, joined=True, database_revision=exited[identity].database.revision)
+            if identity in exited and status.is_known
+            else status
+            for identity, status in statuses.items()
+        }
+
+    def send_command(self, identity: Identity, text: str) -> None:
+        exited = [host for host in self.hosts.values() if host.has_crashed]
+        super().send_command(identity, text)
+        for host in exited if text.startswith("REST\n") else ():
+            host.has_crashed = not host.machine.stopped
+
+    def run_health_checks(self, minutes: int) -> str:
+        """Run the scheduled check with healing once a minute, and return what healing does last."""
+        for _ in range(minutes):
+            self.clock.sleep(60)
+            report = check_cluster_health(self.stack())
+            assert report
+            status = heal_dead_member(self.stack(), report, 300.0)
+        return status.step_text
+
+    def observe(self) -> Situation:
+        return SimulatedOperations(self).observe_cluster()
+
+    def format_status(self) -> str:
+        situation = self.observe()
+        findings = diagnose_problems(situation)
+        return "\n".join([format_health_headline("etcd", situation, findings), *map(str, findings)])
+
+    def get_next_command(self) -> str:
+        return choose_next_command(diagnose_problems(self.observe()))
+
+    def run(self, line: str) -> None:
+        """Run a line of commands that ``status`` has printed."""
+        for command in line.split(" && "):
+            operations = SimulatedOperations(self)
+            match shlex.split(command):
+                case ["etcd-resize", "repair"]:
+                    RepairWorkflow(operations).run()
+                case ["etcd-resize", "snapshot"]:
+                    run_maintenance_action(self.stack(), {"action": "snapshot"}, self.budget)
+                case ["etcd-resize", "restart", name]:
+                    self.set_power(self.observe().assessment.find_member(name).instance.id, is_powered=True)  # type: ignore[union-attr]
+                case ["etcd-resize", "replace", *names]:
+                    operations.update_stack(", ".join(names))
+                case ["etcd-resize", "restore", uri]:
+                    recovery = Recovery(operations)
+                    recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
+                case _:
+                    pytest.fail(f"status has advised {command}")
+
+    def follow_advice(self) -> list[str]:
+        """Run the command after ``Next:`` until there is none, and return the subcommands."""
+        subcommands: list[str] = []
+        while (command := self.get_next_command()) and len(subcommands) < 5:
+            subcommands.append(command.split()[1])
+            self.run(command)
+        return subcommands
+
+    def choose(self, side: str) -> None:
+        """Run the command that ``status`` offers for this side."""
+        (command,) = re.findall(rf"To continue with the data of {side}.*, run: (.*)", self.format_status())
+        self.run(command)
+
+    def list_saved_members(self) -> list[str]:
+        """Return the members of which the bucket has a database with the write that only they had."""
+        saved = (
+            name for name in self.files if is_split_snapshot(name) and LONE_WRITE in self.files[name].writes
+        )
+        return sorted(name[name.index("etcd-") :] for name in saved)
+
+    def has_lone_write(self) -> bool:
+        assert self.observe().is_healthy
+        database = self.read_database()
+        assert database
+        return LONE_WRITE in database.writes
+
+
+def test_advice_saves_a_restored_member_before_it_is_replaced() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+
+    status = world.format_status()
+
+    assert status.startswith("etcd works, but something is wrong: 2 of 3 members are healthy.")
+    assert re.search(r"etcd-1 has split off into another cluster .* revision 106.* at revision 101", status)
+    assert not re.search("firewall|ExistingEndpoints|restart", status)
+    assert world.follow_advice() == ["repair", "replace"]
+    assert world.list_saved_members() == ["etcd-1"]
+    assert not world.has_lone_write()
+
+
+def test_majority_keeps_getting_snapshots_but_a_minority_gets_none() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+    assert run_maintenance_action(world.stack(), {"action": "snapshot"}, 60)["Source"] != "etcd-1"
+
+    for number, reason in ((2, "no quorum"), (3, "no majority agrees")):
+        world.restore_by_hand(number)
+        with pytest.raises(Refused, match=reason):
+            world.run("etcd-resize snapshot")
+
+
+def test_healing_leaves_a_split_member_alone_even_after_it_has_gone_silent() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+    world.run_health_checks(1)
+    instance = world.state.members[0].instance
+    world.set_power(instance, is_powered=False)
+
+    assert "etcd-1 may have writes that the cluster lacks" in world.run_health_checks(7)
+
+    assert instance in world.instances.stopped
+    assert not world.stacks.updates
+    with pytest.raises(CommandError, match="the agent of etcd-1 does not answer"):
+        world.run("etcd-resize repair")
+    world.destroy(instance)
+    assert world.get_next_command() == "etcd-resize replace etcd-1"
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("update", [{"size": 1}, {"size": 5}, {"size": 3, "Replace2": "new"}])
+def test_no_update_discards_the_data_that_a_forced_member_lacks(size: int, update: dict[str, Any]) -> None:
+    world = DivergingStack(size)
+    world.force_first_member()
+    instances = {*world.hosts}
+
+    deployment = world.deploy(**update)
+
+    assert "may have writes that the cluster lacks" in deployment.reason
+    assert {*world.hosts} == instances
+    assert LONE_WRITE in world.get_host(2).database.writes
+
+
+def test_update_that_changes_no_member_is_accepted() -> None:
+    world = DivergingStack()
+    world.force_first_member()
+
+    world.resize(3, StabilizationSeconds="7")
+
+    assert LONE_WRITE in world.get_host(2).database.writes
+
+
+@pytest.mark.parametrize(("side", "has_lone_write"), [("etcd-2", True), ("the running cluster", False)])
+def test_user_chooses_between_a_forced_member_and_the_others(side: str, *, has_lone_write: bool) -> None:
+    world = DivergingStack()
+    world.force_first_member()
+    world.run_health_checks(1)
+    for _ in range(10):  # The forced member's revision overtakes that of the others.
+        world.write()
+
+    assert world.follow_advice() == ["repair"]
+
+    assert world.list_saved_members() == ["etcd-2", "etcd-3"]
+    assert "nothing shows which side has the right data" in world.format_status()
+    world.choose(side)
+    assert world.has_lone_write() == has_lone_write
+
+
+@pytest.mark.parametrize(
+    ("size", "restored", "together"),
+    [(3, (1, 2), False), (3, (1, 2), True), (3, (1, 2, 3), False), (2, (1,), False)],
+)
+def test_without_a_majority_all_data_is_saved_and_the_user_chooses(
+    size: int, restored: tuple[int, ...], *, together: bool
+) -> None:
+    world = DivergingStack(size)
+    world.restore_by_hand(*restored, together=together)
+    assert world.format_status().startswith("etcd has a split brain")
+
+    assert world.follow_advice() == ["repair"]
+
+    assert world.format_status().count("Its database is saved") == size
+    world.run("etcd-resize repair")
+    assert not world.state.recovery.number
+    world.choose("etcd-1")
+    assert world.has_lone_write()
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_members_that_were_all_restored_together_keep_their_data(size: int) -> None:
+    world = DivergingStack(size)
+    world.restore_by_hand(*range(1, size + 1), together=True)
+
+    assert world.follow_advice() == ["repair", "restore"]
+
+    assert world.has_lone_write()
+
+
+def test_dead_member_is_started_again_after_the_split_one_is_saved() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+    world.set_power(world.state.members[1].instance, is_powered=False)
+
+    assert world.follow_advice()[0] == "repair"
+
+    assert world.list_saved_members() == ["etcd-1"]
+    assert not world.state.recovery.number
+    assert not world.has_lone_write()
+
+
+def test_failed_upload_keeps_the_stopped_member_protected() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+    world.get_host(1).machine.unsendable = True
+
+    with pytest.raises(CommandError, match="cannot save the data of etcd-1"):
+        world.run("etcd-resize repair")
+
+    assert not world.get_host(1).runs_etcd
+    assert not world.deploy(3, Replace1="new").ok
+    world.get_host(1).machine.unsendable = False
+    world.run("etcd-resize repair")
+    assert world.list_saved_members() == ["etcd-1"]
+
+
+def build_release_0_8_document(world: DivergingStack) -> dict[str, Any]:
+    report = check_cluster_health(world.stack(), read_only=True)
+    assert report
+    document = serialize_report(report)
+    del document["divergences"]
+    findings = document["findings"]
+    findings["problems"] = [problem for problem in findings["problems"] if problem["kind"] != "split"]
+    return document
+
+
+def test_command_warns_of_a_forced_member_in_a_stack_of_release_0_8() -> None:
+    world = DivergingStack()
+    world.force_first_member()
+    situation = parse_situation(build_release_0_8_document(world), world.observe().instances)
+
+    (finding,) = diagnose_problems(situation)
+
+    assert not finding.actions
+    assert "etcd-2, etcd-3 may have newer data" in finding.remedy
+    assert "etcd-2, etcd-3 may have writes" in next(describe_data_risk(situation.report))
+
+
+def test_command_blames_no_firewall_for_a_split_in_a_stack_of_release_0_8() -> None:
+    world = DivergingStack()
+    text = (
+        "the endpoints belong to different clusters: http://10.0.0.2:2379 to bad, http://10.0.0.3:2379 to abc"
+    )
+    problem = {"kind": "refused", "text": text, "remedy": "set ExistingEndpoints to those of one cluster"}
+    document = build_release_0_8_document(world) | {
+        "state": "unavailable",
+        "has_quorum": False,
+        "members": [],
+    }
+    situation = parse_situation(document | {"findings": {"problems": [problem]}}, world.observe().instances)
+
+    (finding,) = diagnose_problems(situation)
+
+    assert finding.text == "the endpoints belong to different clusters: etcd-1 to bad, etcd-2 to abc"
+    assert not finding.actions
+    assert "ExistingEndpoints" not in finding.remedy
