@@ -67,6 +67,16 @@ def without_endpoint(playground: Playground) -> Iterator[None]:
     """Remove the VPC's S3 endpoint, as in a new account, and recreate it after the test."""
     playground.delete_s3_endpoint()
     yield
+    _recreate_s3_endpoint(playground)
+
+
+@pytest.fixture
+def with_endpoint(playground: Playground) -> None:
+    """Give the VPC an S3 endpoint, which an earlier test may have removed. A stack then creates none."""
+    _recreate_s3_endpoint(playground)
+
+
+def _recreate_s3_endpoint(playground: Playground) -> None:
     playground.delete_s3_endpoint()
     playground.client("ec2").create_vpc_endpoint(
         VpcId=playground.vpc_id,

@@ -60,6 +60,7 @@ Each key is an action and the objects to which it applies.
 """
 
 
+@pytest.mark.usefixtures("with_endpoint")  # Otherwise, the network function gets further permissions.
 def test_each_role_allows_exactly_the_calls_of_a_full_run(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
