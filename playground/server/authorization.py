@@ -1,7 +1,8 @@
 """Decide whether a role may make a request, as IAM does.
 
 A request must be allowed by the role's own policies and by its permissions boundary. The use of a KMS key must also be
-allowed by the key's policy. The current version of each policy applies at once. See
+allowed by the key's policy, and the use of another account's bucket by the bucket's policy. The current version of
+each policy applies at once. See
 https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html.
 
 The session token of a request identifies its role. Each Lambda function gets a token for its execution role, and the
@@ -11,7 +12,9 @@ token ``role/NAME`` stands for a user who has assumed the role NAME. All other c
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from playground.server import parts
 from playground.server.stack import Record
@@ -39,6 +42,8 @@ class Session:
 
 function_sessions: dict[str, Session] = {}
 """The sessions of the Lambda functions, by session token."""
+is_authorized_role = ContextVar("is_authorized_role", default=False)
+"""Whether the current request comes from a role, and has passed the checks of this module."""
 
 
 def find_session(token: str) -> Session | None:
@@ -66,6 +71,12 @@ def install_permissions_boundaries() -> None:
         return name, attributes
 
     handlers.update(create=create_role, update=update_role)
+
+
+def install_bucket_policies() -> None:
+    """Skip ministack's check of a foreign bucket's policy for a role, which it would mistake for the root user."""
+    allows = parts.s3._foreign_bucket_allows
+    parts.s3._foreign_bucket_allows = lambda *arguments: is_authorized_role.get() or allows(*arguments)
 
 
 def _set_boundary(name: str, properties: Record) -> None:
@@ -99,12 +110,35 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
             results["resource-based policy"] = evaluator.evaluate_resource_policy(key["Policy"], request)
             # A role that the key's policy names needs no permission of its own.
             result = evaluator.combine_resource_policy(result, request, key["Policy"], account)
+        if action.startswith("s3:") and (bucket := _find_bucket_policy(resource)):
+            policy, owner = bucket
+            verdict = evaluate_resource_policy(policy, request, session.role_name)
+            if owner != account or verdict.decision == "Deny":
+                results["resource-based policy"] = verdict
         results["identity-based policy"] = result
         for policy_type, result in results.items():
             if result.decision != "Allow":
                 reason = _explain_denial(action, policy_type, is_explicit=result.decision == "Deny")
                 return f"User: {principal} is not authorized to perform: {action} on resource: {resource} {reason}"
     return ""
+
+
+def _find_bucket_policy(resource: str) -> tuple[str, str] | None:
+    """Return the policy and the owner of the bucket that an ARN names, in any account, or None if it is missing."""
+    wanted = resource.rpartition(":::")[2].partition("/")[0]
+    owner = next((account for account, name in list(parts.s3._buckets._data) if name == wanted), None)
+    return None if owner is None else (parts.s3._bucket_policies.get_scoped(owner, None, wanted) or "", owner)
+
+
+def evaluate_resource_policy(policy: str, request: Any, role_name: str) -> Any:
+    """Evaluate the policy of a bucket or a key for a request of a role.
+
+    On AWS, ``aws:PrincipalArn`` is the ARN of the role, and not that of its session. All requests count as encrypted.
+    """
+    role_arn = parts.iam._roles.get(role_name, {}).get("Arn", request.principal_arn)
+    return parts.iam_evaluator.evaluate_resource_policy(
+        policy, replace(request, principal_arn=role_arn, secure_transport=True)
+    )
 
 
 def _explain_denial(action: str, policy_type: str, *, is_explicit: bool) -> str:

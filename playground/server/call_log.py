@@ -93,6 +93,7 @@ class CallLogMiddleware:
             if request and (denial := self._log_and_authorize_call(request)):
                 await _send_access_denied_response(request, denial, receive, send)
                 return
+            authorization.is_authorized_role.set(request is not None)
         await self._app(scope, receive, send)
 
     def _log_and_authorize_call(self, request: Request) -> str:
@@ -169,21 +170,32 @@ def _list_required_permissions(request: Request) -> Iterator[Permission]:
             yield from _list_s3_permissions(request, call)
         case "ssm":
             yield from _list_ssm_permissions(request, call)
-        case "route53" if call.action == "route53:GetChange":  # ministack knows no ARN for a change.
-            yield replace(call, resource=f"arn:aws:route53:::change/{request.path.rpartition('/')[2]}")
         case "route53":
-            body = request.body.decode()
-            context = {
-                "route53:ChangeResourceRecordSetsActions": re.findall(r"<Action>(\w+)<", body),
-                "route53:ChangeResourceRecordSetsRecordTypes": re.findall(r"<Type>(\w+)<", body),
-            }
-            yield replace(call, context=context)
+            yield _derive_route53_permission(request, call)
+        case "kms" if key := parts.kms._resolve_key(json.loads(request.body).get("KeyId", "")):
+            context = {f"aws:ResourceTag/{tag['TagKey']}": tag["TagValue"] for tag in key.get("Tags", ())}
+            yield Permission(call.action, key["Arn"], context)
         case "events":  # Unlike ministack, AWS leaves the default event bus out of a rule's ARN.
             yield replace(call, resource=call.resource.replace(":rule/default/", ":rule/"))
         case "lambda" if "find" in request.query:  # ministack mistakes GetLayerVersionByArn for ListLayers.
             yield Permission("lambda:GetLayerVersion", request.query["Arn"][0])
         case _ if call.action != "sts:GetCallerIdentity":  # No policy can deny this action.
             yield call
+
+
+def _derive_route53_permission(request: Request, call: Permission) -> Permission:
+    """Return the permission for a Route 53 request, with the records that it changes as condition keys."""
+    if call.action == "route53:GetChange":  # ministack knows no ARN for a change.
+        return replace(call, resource=f"arn:aws:route53:::change/{request.path.rpartition('/')[2]}")
+    body = request.body.decode()
+    context = {
+        "route53:ChangeResourceRecordSetsActions": re.findall(r"<Action>(\w+)<", body),
+        "route53:ChangeResourceRecordSetsRecordTypes": re.findall(r"<Type>(\w+)<", body),
+        "route53:ChangeResourceRecordSetsNormalizedRecordNames": [
+            name.lower().rstrip(".") for name in re.findall(r"<Name>([^<]+)<", body)
+        ],
+    }
+    return replace(call, context=context)
 
 
 def _list_cloudformation_permissions(request: Request, call: Permission) -> Iterator[Permission]:

@@ -109,8 +109,10 @@ def install_engine(engine: Engine) -> None:
     _patch_parameter_validation()
     _patch_nested_template_urls()
     _patch_name_truncation()
+    _pass_parameters_to_sam_transform()
     service_roles.install_service_roles()
     authorization.install_permissions_boundaries()
+    authorization.install_bucket_policies()
     _install_long_polling_and_authorization()
 
 
@@ -413,6 +415,31 @@ def _patch_nested_template_urls() -> None:
         )
 
     parts.handlers._ACTION_HANDLERS["GetTemplate"] = get_template_with_s3_urls
+
+
+def _pass_parameters_to_sam_transform() -> None:
+    """Give the SAM transform the values of the stack's parameters, as AWS does. ministack gives it only the defaults.
+
+    The transform resolves some references itself, such as those in the name of a layer.
+    """
+    apply_transforms = parts.apply_transforms
+
+    def apply_with_values(template: Record, provided: Any = None, previous: Any = None) -> Any:
+        if "Transform" not in template or not (declared := template.get("Parameters")):
+            return apply_transforms(template, provided, previous)
+        values = parts.templates._transform_parameters(template, provided, previous)
+        with_values = {
+            name: {**parameter, "Default": values[name]}
+            if name in values and parameter.get("Type") == "String"
+            else parameter
+            for name, parameter in declared.items()
+        }
+        transformed = apply_transforms({**template, "Parameters": with_values}, provided, previous)
+        transformed["Parameters"] = declared
+        return transformed
+
+    parts.apply_transforms = parts.handlers._apply_transforms = apply_with_values
+    parts.changesets._apply_transforms = apply_with_values
 
 
 def _patch_name_truncation() -> None:

@@ -384,6 +384,12 @@ class AuthorizingHandler(ResourceHandler):
             (string_properties[name] for name in NAME_PROPERTIES if name in string_properties), generated_name
         )
         names = {**string_properties, "name": physical_id or name_before_creation}
+        names |= {
+            f"aws:ResourceTag/{key}": value
+            for key, value in parts.tag_map(request.properties.get("Tags")).items()
+        }
+        if "KeyPolicy" in request.properties:
+            names["KeyPolicy"] = json.dumps(request.properties["KeyPolicy"])
         if reason := self._check_permissions(request.stack.record, request.type, operation, names):
             raise Failed(reason)
 

@@ -20,7 +20,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from playground.server import parts
+from playground.server import authorization, parts
 from playground.server.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
 from playground.server.stack import Record
 
@@ -31,6 +31,11 @@ EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired" 
 REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").read_text(encoding="utf-8"))
 """The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
+EC2_ARN_TYPES = {
+    "AWS::EC2::Instance": "instance",
+    "AWS::EC2::NetworkInterface": "network-interface",
+    "AWS::EC2::SecurityGroup": "security-group",
+}
 
 MUTATING_ACTIONS = {
     "ContinueUpdateRollback",
@@ -88,7 +93,7 @@ def find_resource_permission_error(
 
     Return an empty string if the operation is allowed. If the stack has a service role, the role's policies are
     evaluated. Otherwise, the operation is allowed until the caller's session expires. ``names`` contains the
-    resource's string properties, and its ``name``.
+    resource's string properties, its ``name``, its tags as condition keys, and the policy of a KMS key.
     """
     root_stack = _find_stack_record(str(stack.get("RootId", stack["StackId"]))) or stack
     service = resource_type.split("::")[1] if resource_type.startswith("AWS::") else "Lambda"
@@ -100,8 +105,10 @@ def find_resource_permission_error(
     policies = evaluator._gather_role_policies(role, account)
     principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
     context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
+    context |= {key.lower(): value for key, value in names.items() if key.startswith("aws:ResourceTag/")}
     if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
         context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
+        context["aws:resourcetag/aws:cloudformation:stack-name"] = stack["StackName"]
     if "PermissionsBoundary" in names:
         context["iam:permissionsboundary"] = names["PermissionsBoundary"]
     for action, resource, action_context in (
@@ -117,12 +124,23 @@ def find_resource_permission_error(
             parts.get_region(),
             service_context={**context, **action_context},
         )
-        if evaluator.evaluate(call, policies).decision != "Allow":
+        decision = evaluator.evaluate(call, policies).decision
+        if decision == "ImplicitDeny" and "KeyPolicy" in names and action != "kms:CreateKey":
+            decision = _evaluate_key_policy_without_delegation(names, call, role)
+        if decision != "Allow":
             return (
                 f"User: {principal_arn} is not authorized to perform: {action} on resource: {resource} because no"
                 f" identity-based policy allows the {action} action (Service: {service}, Status Code: 403)"
             )
     return ""
+
+
+def _evaluate_key_policy_without_delegation(names: Mapping[str, str], call: Any, role: str) -> str:
+    """Return the decision of a KMS key's policy, without the statements that only delegate the decision to IAM."""
+    key = parts.kms._resolve_key(names["name"])
+    statements = json.loads(key["Policy"] if key else names["KeyPolicy"])["Statement"]
+    direct = [statement for statement in statements if ":root" not in json.dumps(statement["Principal"])]
+    return str(authorization.evaluate_resource_policy(json.dumps({"Statement": direct}), call, role).decision)
 
 
 def _list_permissions_to_validate_parameters(
@@ -153,6 +171,10 @@ def _list_permissions_for_resource_operation(
     )
     if names["name"].startswith("arn:"):
         resource = names["name"]
+    if resource_type in EC2_ARN_TYPES:
+        resource = f"arn:aws:ec2:*:{parts.get_account_id()}:{EC2_ARN_TYPES[resource_type]}/{names['name']}"
+    if resource_type == "AWS::KMS::Key" and (key := parts.kms._resolve_key(names["name"])):
+        resource = key["Arn"]
     if resource_type.startswith("Custom::"):
         resource = names["ServiceToken"]
     for action in permissions.get(operation, ()):
