@@ -19,7 +19,7 @@ SAM := .tools/sam/bin/sam
 PREPACK := .tools/sam/bin/python -m scripts.prepack
 ETCD = $$(cat .tools/python) -m scripts.tools.etcd
 SOURCES := etcd_resize_cli functions layers playground tests scripts bench
-TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml $(wildcard examples/*.yaml)
+TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml prefix-role.yaml $(wildcard examples/*.yaml)
 AGENT := functions/etcd_resize/instance/on_instance
 OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
 LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go $(OLDER_PATRONIS))
@@ -177,7 +177,7 @@ permissions: .venv/stamp ## generate docs/reference/permissions.md: the IAM poli
 	@$(PY) -m scripts.pages.permissions
 
 .PHONY: role
-role: .venv/stamp ## generate role.yaml: the permissions that CloudFormation and the functions need
+role: .venv/stamp ## generate role.yaml and prefix-role.yaml: the permissions that CloudFormation and the functions need
 	@PYTHONPATH=functions $(PY) -m scripts.service_role
 
 .PHONY: costs

@@ -50,7 +50,7 @@ Metadata:
       - Label: {default: Alarms}
         Parameters: [AlarmTopicArn, SnapshotMaxAgeHours, CloudWatchMetrics]
       - Label: {default: Functions}
-        Parameters: [Architecture, LogRetentionDays, PermissionsBoundary]
+        Parameters: [Architecture, LogRetentionDays, PermissionsBoundary, RolePrefix]
 
 Parameters:
   ClusterSize:
@@ -525,6 +525,14 @@ Parameters:
       The ARN of a managed policy that limits the IAM roles of the stack's Lambda functions. The service role requires one,
       which the etcd-resize command sets for you. Without the service role, leave this empty unless your account requires a
       boundary.
+  RolePrefix:
+    Type: String
+    Default: ''
+    AllowedPattern: ([a-z][a-z0-9-]{0,19})?
+    ConstraintDescription: must be the prefix of a service role, like orders
+    Description: >-
+      The prefix of the stack's service role, if etcd-resize role --prefix has created that role. The etcd-resize command sets
+      this for you when it creates the stack. Do not change it afterwards.
 
   AlarmTopicArn:
     Type: String
@@ -592,6 +600,7 @@ Conditions:
   HasEtcdPassword: !Not [!Equals [!Ref EtcdPasswordSecret, '']]
   SecretIsArn: !Equals [arn, !Select [0, !Split [':', !Ref EtcdPasswordSecret]]]
   HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
+  HasRolePrefix: !Not [!Equals [!Ref RolePrefix, '']]
   HasSnapshotCheckMemory: !Not [!Equals [!Ref SnapshotCheckMemory, '']]
   CopiesSnapshots: !Not [!Equals [!Ref SnapshotCopyBucket, '']]
   Restores: !Equals [s3, !Select [0, !Split [':', !Ref RestoreFrom]]]
@@ -736,6 +745,7 @@ Resources:
     Condition: Arm64
     Metadata: {BuildMethod: makefile, BuildArchitecture: arm64}
     Properties:
+      LayerName: !Sub ${RolePrefix}PackagesArm64
       RetentionPolicy: Delete
       Description: crhelper, etcd3, pyyaml and what they need
       ContentUri: layers/
@@ -747,6 +757,7 @@ Resources:
     Condition: X8664
     Metadata: {BuildMethod: makefile, BuildArchitecture: x86_64}
     Properties:
+      LayerName: !Sub ${RolePrefix}PackagesX8664
       RetentionPolicy: Delete
       Description: crhelper, etcd3, pyyaml and what they need
       ContentUri: layers/
@@ -758,6 +769,7 @@ Resources:
     Condition: Arm64
     Metadata: {BuildMethod: makefile, BuildArchitecture: arm64}
     Properties:
+      LayerName: !Sub ${RolePrefix}CertificatesArm64
       RetentionPolicy: Delete
       Description: cryptography and what it needs
       ContentUri: layers/
@@ -769,6 +781,7 @@ Resources:
     Condition: X8664
     Metadata: {BuildMethod: makefile, BuildArchitecture: x86_64}
     Properties:
+      LayerName: !Sub ${RolePrefix}CertificatesX8664
       RetentionPolicy: Delete
       Description: cryptography and what it needs
       ContentUri: layers/
@@ -1227,6 +1240,7 @@ Resources:
       Description: !Sub The keys and certificates of the etcd cluster ${ClusterName}
       EnableKeyRotation: true
       PendingWindowInDays: 7
+      Tags: !If [HasRolePrefix, [{Key: 'etcd-resize:prefix', Value: !Ref RolePrefix}], !Ref AWS::NoValue] # For the on-call policy.
       KeyPolicy:
         Version: '2012-10-17'
         Statement:
@@ -1249,6 +1263,27 @@ Resources:
               - kms:UntagResource
               - kms:UpdateKeyDescription # CloudFormation needs this before it changes the policy, so Description stays until 0.5.
             Resource: '*' # In a key policy, this means the key itself.
+          - !If
+            - HasRolePrefix
+            - Sid: TheServiceRoleAdministersIt # IAM could select the key only by a tag, which takes minutes to apply.
+              Effect: Allow
+              Principal: {AWS: '*'} # A role that is named here would lose its access if it were created again.
+              Action:
+                - kms:DescribeKey
+                - kms:DisableKeyRotation
+                - kms:EnableKeyRotation
+                - kms:GetKeyPolicy
+                - kms:GetKeyRotationStatus
+                - kms:ListResourceTags
+                - kms:PutKeyPolicy
+                - kms:ScheduleKeyDeletion
+                - kms:TagResource
+                - kms:UntagResource
+                - kms:UpdateKeyDescription
+              Resource: '*'
+              Condition:
+                ArnEquals: {'aws:PrincipalArn': !Sub 'arn:${AWS::Partition}:iam::${AWS::AccountId}:role/etcd-resize-${RolePrefix}'}
+            - !Ref AWS::NoValue
           - Sid: TheFunctionUsesIt
             Effect: Allow
             Principal: {AWS: !GetAtt ProviderRole.Arn}

@@ -145,7 +145,7 @@ def build_parser() -> SuggestingParser:
     command("delete", "delete the cluster; its snapshots stay")
     command("vpc", "print the parameters of a VPC for a new cluster")
     command("terraform", "upload the release, and print the stack's configuration for Terraform")
-    command("role", "create or update the account's service role, with which CloudFormation changes stacks")
+    command("role", "create or update a service role, with which CloudFormation changes stacks")
     command("user-data", "print the UserData that an instance would get; this works offline")
     command("help", "print a page of the manual, or list the topics; this works offline")
     root_parser.subcommand_names = tuple(subcommands.choices)

@@ -85,7 +85,7 @@ class TemplateEvaluator:
         text, variables = (operands, {}) if isinstance(operands, str) else operands
         names = {name: str(self.evaluate(variable)) for name, variable in variables.items()}
         return _SUB_VARIABLE_PATTERN.sub(
-            lambda match: names.get(match[1]) or self._resolve_reference(match[1]), text
+            lambda match: names[match[1]] if match[1] in names else self._resolve_reference(match[1]), text
         )
 
     def _evaluate_condition(self, condition: Mapping[str, Any]) -> bool:

@@ -26,7 +26,14 @@ from tempfile import TemporaryDirectory
 from layers.build import build_resource, find_or_install_uv
 
 ROOT = Path(__file__).resolve().parent.parent
-TEMPLATE_NAMES = ("template.yaml", "member.yaml", "watch.yaml", "network.yaml", "role.yaml")
+TEMPLATE_NAMES = (
+    "template.yaml",
+    "member.yaml",
+    "watch.yaml",
+    "network.yaml",
+    "role.yaml",
+    "prefix-role.yaml",
+)
 ARCHIVE_PREFIXES = {
     "Provider": "functions",  # All functions share this code.
     "PackagesArm64": "packages-arm64",

@@ -12,18 +12,21 @@ from fnmatch import fnmatchcase
 
 from etcd_resize.aws import PROVIDER_TAG
 
-STACK_NAMES = "etcd*"
-"""The pattern for the names of the stacks that the policies cover. Users replace it to cover other names."""
+STACK_NAMES = "<stacks>"
+"""The placeholder for the pattern of the stacks' names. operator_policies.py replaces it."""
 
 _STACK = f"arn:*:cloudformation:*:*:stack/{STACK_NAMES}/*"
-_SAM_STACK = "arn:*:cloudformation:*:*:stack/aws-sam-cli-managed-default/*"
+SAM_STACK = "arn:*:cloudformation:*:*:stack/aws-sam-cli-managed-default/*"
 _SAM_TRANSFORM = "arn:*:cloudformation:*:aws:transform/Serverless-2016-10-31"
-_FUNCTION = f"arn:*:lambda:*:*:function:{STACK_NAMES}-etcd"
+FUNCTION = f"arn:*:lambda:*:*:function:{STACK_NAMES}-etcd"
 _LOG_GROUP = f"arn:*:logs:*:*:log-group:/aws/lambda/{STACK_NAMES}"
 _BUCKET = f"arn:*:s3:::{STACK_NAMES}-snapshots-*"
-_SAM_BUCKET = "arn:*:s3:::aws-sam-cli-managed-default-*"
-_UPLOAD_BUCKET = "arn:*:s3:::etcd-resize-????????????-*"
-_SERVICE_ROLE = "arn:*:iam::*:role/etcd-resize"
+SAM_BUCKET = "arn:*:s3:::aws-sam-cli-managed-default-*"
+UPLOAD_BUCKET = "arn:*:s3:::etcd-resize-????????????-*"
+UPLOADED_FILES = (f"{UPLOAD_BUCKET}.yaml", f"{UPLOAD_BUCKET}.zip")
+"""The suffixes exclude the data of a stack whose own bucket happens to match the pattern."""
+LAYERS = ("arn:*:lambda:*:*:layer:Certificates*", "arn:*:lambda:*:*:layer:Packages*")
+SERVICE_ROLE = "arn:*:iam::*:role/etcd-resize"
 _IMAGE_PARAMETER = f"arn:*:ssm:*:*:parameter/{STACK_NAMES}/image"
 
 
@@ -54,7 +57,7 @@ _READ_ONLY_GRANTS = (
         "cloudformation:DescribeEvents cloudformation:DescribeStackEvents",
         (_STACK,),
     ),
-    Grant("get the health report", "lambda:InvokeFunction", (f"{_FUNCTION}-health",)),
+    Grant("get the health report", "lambda:InvokeFunction", (f"{FUNCTION}-health",)),
     Grant("look up the instances", "ec2:DescribeInstances"),
     Grant(
         "check the network and its availability zones",
@@ -86,19 +89,10 @@ _READ_ONLY_GRANTS = (
     Grant(
         "check for deleted resources",
         "lambda:GetFunctionConfiguration lambda:GetLayerVersion",
-        (
-            f"arn:*:lambda:*:*:function:{STACK_NAMES}",
-            "arn:*:lambda:*:*:layer:Certificates*",
-            "arn:*:lambda:*:*:layer:Packages*",
-        ),
+        (f"arn:*:lambda:*:*:function:{STACK_NAMES}", *LAYERS),
     ),
-    Grant("check the uploaded templates and code", "s3:ListBucket", (_UPLOAD_BUCKET, _SAM_BUCKET)),
-    Grant(
-        "check the uploaded templates and code",
-        "s3:GetObject",
-        # The suffixes exclude the data of a stack whose own bucket happens to match the pattern.
-        (f"{_UPLOAD_BUCKET}.yaml", f"{_UPLOAD_BUCKET}.zip", _SAM_BUCKET),
-    ),
+    Grant("check the uploaded templates and code", "s3:ListBucket", (UPLOAD_BUCKET, SAM_BUCKET)),
+    Grant("check the uploaded templates and code", "s3:GetObject", (*UPLOADED_FILES, SAM_BUCKET)),
     Grant("list the stack's bucket", "s3:ListBucket s3:ListBucketVersions", (_BUCKET,)),
     Grant("read the functions' logs", "logs:FilterLogEvents", (_LOG_GROUP,)),
 )
@@ -109,18 +103,18 @@ _DEPLOY_GRANTS = (
         " cloudformation:DeleteChangeSet cloudformation:DeleteStack cloudformation:DescribeChangeSet"
         " cloudformation:ExecuteChangeSet cloudformation:ListChangeSets cloudformation:TagResource"
         " cloudformation:UntagResource cloudformation:UpdateStack cloudformation:UpdateTerminationProtection",
-        (_STACK, _SAM_STACK, _SAM_TRANSFORM),
+        (_STACK, SAM_STACK, _SAM_TRANSFORM),
     ),
-    Grant("pass the service role to CloudFormation", "iam:PassRole", (_SERVICE_ROLE,)),
-    Grant("upload the templates and the code", "s3:CreateBucket s3:PutObject", (_UPLOAD_BUCKET, _SAM_BUCKET)),
+    Grant("pass the service role to CloudFormation", "iam:PassRole", (SERVICE_ROLE,)),
+    Grant("upload the templates and the code", "s3:CreateBucket s3:PutObject", (UPLOAD_BUCKET, SAM_BUCKET)),
     Grant(
         "let sam set up its bucket",
         "s3:Get* s3:PutBucket* s3:PutEncryptionConfiguration s3:TagResource",
-        (_SAM_BUCKET,),
+        (SAM_BUCKET,),
     ),
-    Grant("invoke the provider function", "lambda:InvokeFunction", (f"{_FUNCTION}-resize",)),
-    Grant("invoke the maintenance function", "lambda:InvokeFunction", (f"{_FUNCTION}-upkeep",)),
-    Grant("invoke the snapshot check function", "lambda:InvokeFunction", (f"{_FUNCTION}-check",)),
+    Grant("invoke the provider function", "lambda:InvokeFunction", (f"{FUNCTION}-resize",)),
+    Grant("invoke the maintenance function", "lambda:InvokeFunction", (f"{FUNCTION}-upkeep",)),
+    Grant("invoke the snapshot check function", "lambda:InvokeFunction", (f"{FUNCTION}-check",)),
     Grant("read from the stack's bucket", "s3:GetObject s3:GetObjectVersion", (_BUCKET,)),
     Grant(
         "decrypt the client certificate",
@@ -157,14 +151,14 @@ _ON_CALL_GRANTS = (
     Grant(
         "delete an orphaned network interface, or enlarge a volume",
         "ec2:DeleteNetworkInterface ec2:ModifyVolume",
-        condition={"StringLike": {f"aws:ResourceTag/{PROVIDER_TAG}": f"{_FUNCTION}-resize"}},
+        condition={"StringLike": {f"aws:ResourceTag/{PROVIDER_TAG}": f"{FUNCTION}-resize"}},
     ),
     Grant(
         "roll back a failed update",
         "cloudformation:ContinueUpdateRollback cloudformation:RollbackStack",
         (_STACK,),
     ),
-    Grant("invoke the proxy function", "lambda:InvokeFunction", (f"{_FUNCTION}-inside",)),
+    Grant("invoke the proxy function", "lambda:InvokeFunction", (f"{FUNCTION}-inside",)),
     Grant(
         "write to the stack's bucket",
         "s3:AbortMultipartUpload s3:DeleteObjectVersion s3:PutObject",

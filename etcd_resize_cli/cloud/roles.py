@@ -1,82 +1,163 @@
-"""Look up the account's service role, and the revision of it that a template declares."""
+"""Look up the account's service roles, and the revision of them that a template declares."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import get_error_code, parse_tags
+from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, parse_tags
 from etcd_resize.errors import Problem
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.role_prefixes import (
+    LIST_PARAMETERS,
+    RoleReach,
+    find_prefix_error,
+    list_possible_prefixes,
+)
 from etcd_resize_cli.cloud.stacks import Stack
 
 ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
-"""The names of the role and of its stack."""
+"""The names of the default role and of its stack."""
 BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"
+"""The command that updates the role of the stack that ``--stack`` names. Each advised command gets that option."""
 ROLE_TAG_PREFIX = "etcd-resize:"
 """The prefix of the keys of the role's tags."""
+PREFIX_TAG = f"{ROLE_TAG_PREFIX}prefix"
+"""The tag of a role that serves only the stacks with one prefix, and of the KMS keys of these stacks."""
+PREFIX_PARAMETER = "RolePrefix"
+"""The cluster stack's parameter for the prefix of its service role. It is empty for the default role."""
 OUTDATED_ROLE_PROBLEM = Problem(
     "outdated",
-    f"the service role {ROLE_NAME} and its permissions boundary are older than the stack's release, so a"
-    " restore, a repair or an update can fail for lack of permissions",
+    "the service role and its permissions boundary are older than the stack's release, so a restore, a repair or an"
+    " update can fail for lack of permissions",
     f"run {ROLE_COMMAND}",
     ROLE_COMMAND,
 )
-BOUNDARY_ARN_SUFFIX = ":policy/etcd-resize-functions"
-"""The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
 
 
 @dataclass(frozen=True)
 class ServiceRole:
-    """The service role of the account, as its tags describe it."""
+    """A service role, as its tags describe it."""
 
     arn: str
     boundary: str
     """The ARN of the policy that the roles of the Lambda functions must have as their permissions boundary."""
     revision: int
-    """The revision of role.yaml from which the role was deployed."""
+    """The revision of the template from which the role was deployed."""
     stack_id: str
     """The ID of the stack that contains the role."""
+    prefix: str = ""
+    """The text with which the names of the role's stacks begin. The default role has none, and serves all stacks."""
+    named_resources: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The resources outside the prefix that its stacks may use, by the parameter of prefix-role.yaml."""
+
+    @property
+    def name(self) -> str:
+        """Return the name of the role."""
+        return format_role_name(self.prefix)
 
     @property
     def region(self) -> str:
         """Return the region of the stack that contains the role."""
         return self.stack_id.split(":")[3]
 
+    @property
+    def reach(self) -> RoleReach:
+        """Return what the stacks of a role with a prefix may use."""
+        return RoleReach(self.prefix, self.arn.split(":")[4], self.named_resources)
+
+    @property
+    def has_generated_boundary(self) -> bool:
+        """Return whether the boundary is the one that is updated together with the role, and not the account's own."""
+        return is_generated_boundary(self.boundary, self.prefix)
+
     def is_boundary_used_by_stack(self, stack: Stack) -> bool:
-        """Return whether the stack's Lambda functions use the permissions boundary that role.yaml creates.
-
-        That boundary is updated together with this role.
-        """
-        return (
-            self.boundary.endswith(BOUNDARY_ARN_SUFFIX)
-            and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
-        )
+        """Return whether the stack's Lambda functions use the permissions boundary of the role's template."""
+        return self.has_generated_boundary and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
 
 
-def find_service_role(account: Account) -> ServiceRole | None:
-    """Return the account's service role, or None if there is none. Raise ClientError if access is denied."""
-    description = describe_role(account)
+def format_role_name(prefix: str) -> str:
+    """Return the name of the service role with this prefix, or of the default role if the prefix is empty."""
+    return _append_prefix(ROLE_NAME, prefix)
+
+
+def format_role_stack_name(prefix: str) -> str:
+    """Return the name of the stack that contains the service role with this prefix."""
+    return _append_prefix(ROLE_STACK_NAME, prefix)
+
+
+def is_generated_boundary(arn: str, prefix: str) -> bool:
+    """Return whether a policy is the permissions boundary that is created with the service role of this prefix."""
+    return arn.endswith(_append_prefix(":policy/etcd-resize-functions", prefix))
+
+
+def _append_prefix(name: str, prefix: str) -> str:
+    return f"{name}-{prefix}" if prefix else name
+
+
+def parse_role_prefix(role: str) -> str | None:
+    """Return the prefix for which a service role would have this name or ARN, or None if there is no such prefix."""
+    name = role.partition(":role/")[2] or role
+    prefix = name.removeprefix(ROLE_NAME).removeprefix("-")
+    return prefix if name == format_role_name(prefix) and not (prefix and find_prefix_error(prefix)) else None
+
+
+def get_role_prefix(stack: Stack) -> str:
+    """Return the prefix of the service role with which a stack was created, or an empty string."""
+    return stack.parameters.get(PREFIX_PARAMETER, "")
+
+
+def choose_role_prefix(account: Account, name: str, stack: Stack | None) -> str:
+    """Return the prefix of the service role that is responsible for a stack, or an empty string for the default role.
+
+    An existing stack keeps its prefix, because a move to another role could not be rolled back. A new stack gets the
+    role whose prefix its name begins with. Prefixes do not overlap, so there is at most one.
+    """
+    if stack and stack.was_created:
+        return get_role_prefix(stack)
+    for prefix in list_possible_prefixes(name):
+        try:
+            if find_service_role(account, prefix):
+                return prefix
+        except ClientError as error:
+            # A policy from before release 0.9 may allow only the default role. The command reports the denial.
+            if get_error_code(error) not in ACCESS_DENIED_CODES:
+                raise
+    return ""
+
+
+def find_role_for_stack(account: Account, name: str, stack: Stack | None) -> ServiceRole | None:
+    """Return the service role that is responsible for a stack, or None. Raise ClientError if access is denied."""
+    return find_service_role(account, choose_role_prefix(account, name, stack))
+
+
+def find_service_role(account: Account, prefix: str = "") -> ServiceRole | None:
+    """Return the service role with this prefix, or None if there is none. Raise ClientError if access is denied."""
+    description = describe_role(account, prefix)
     tags = parse_tags(description or {})
-    if not description or f"{ROLE_TAG_PREFIX}revision" not in tags:
-        return None  # A role of this name without the tag belongs to something else.
+    if not description or f"{ROLE_TAG_PREFIX}revision" not in tags or tags.get(PREFIX_TAG, "") != prefix:
+        return None  # A role of this name without the tags belongs to something else.
     return ServiceRole(
         description["Arn"],
         tags[f"{ROLE_TAG_PREFIX}boundary"],
         int(tags[f"{ROLE_TAG_PREFIX}revision"]),
         tags[f"{ROLE_TAG_PREFIX}stack"],
+        prefix,
+        {name: tuple(tags.get(f"{ROLE_TAG_PREFIX}{name}", "").split()) for name in LIST_PARAMETERS},
     )
 
 
-def describe_role(account: Account) -> Mapping[str, Any] | None:
-    """Return IAM's description of the role named ``ROLE_NAME``, regardless of who created it, or None."""
+def describe_role(account: Account, prefix: str = "") -> Mapping[str, Any] | None:
+    """Return IAM's description of the role that has the name for this prefix, regardless of who created it, or None."""
     try:
-        description: Mapping[str, Any] = account.client("iam").get_role(RoleName=ROLE_NAME)["Role"]
+        description: Mapping[str, Any] = account.client("iam").get_role(RoleName=format_role_name(prefix))[
+            "Role"
+        ]
     except ClientError as error:
         if get_error_code(error) == "NoSuchEntity":
             return None

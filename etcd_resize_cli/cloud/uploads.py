@@ -1,6 +1,7 @@
 """Upload the release to a bucket in the user's account, from which CloudFormation and Lambda read it.
 
-Each object key contains a hash of the content, so an unchanged file is not uploaded again.
+Each object key contains a hash of the content, so an unchanged file is not uploaded again. A service role with a
+prefix has its own bucket, so that the operators of other stacks cannot replace the code that its stacks run.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ NESTED_TEMPLATE_NAMES = ("member.yaml", "watch.yaml")
 NOT_FOUND_CODES = {"404", "NoSuchBucket", "NoSuchKey", "NotFound"}
 
 
-def upload_release(account: Account, release: Path, echo: Callable[[str], None]) -> str:
+def upload_release(
+    account: Account, release: Path, echo: Callable[[str], None], role_prefix: str = ""
+) -> str:
     """Upload the packages and templates of the release, and return the URL of the main template."""
-    bucket = _ensure_upload_bucket(account, echo)
+    bucket = ensure_upload_bucket(account, echo, role_prefix)
     for package in sorted(release.glob("*.zip")):  # The file name already contains the hash.
         _put_object_if_missing(account, bucket, package.name, package.read_bytes(), echo)
     urls: dict[str, str] = {}
@@ -34,13 +37,15 @@ def upload_release(account: Account, release: Path, echo: Callable[[str], None])
     return urls[MAIN_TEMPLATE_NAME]
 
 
-def upload_template(account: Account, template: str, echo: Callable[[str], None]) -> str:
+def upload_template(
+    account: Account, template: str, echo: Callable[[str], None], role_prefix: str = ""
+) -> str:
     """Upload the text of a single template to the account's upload bucket, and return its URL.
 
     The bucket is created if it does not exist.
     """
     return _upload_template_under_hashed_key(
-        account, _ensure_upload_bucket(account, echo), MAIN_TEMPLATE_NAME, template, echo
+        account, ensure_upload_bucket(account, echo, role_prefix), MAIN_TEMPLATE_NAME, template, echo
     )
 
 
@@ -54,12 +59,20 @@ def _upload_template_under_hashed_key(
     return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
 
 
-def _ensure_upload_bucket(account: Account, echo: Callable[[str], None]) -> str:
-    """Return the name of the upload bucket for this account and region, and create the bucket if necessary.
+def format_upload_bucket_name(account_id: str, region: str, role_prefix: str) -> str:
+    """Return the name of the upload bucket for the stacks of one service role in one region."""
+    return f"{role_prefix}-etcd-resize-{account_id}-{region}".removeprefix("-")
+
+
+def ensure_upload_bucket(account: Account, echo: Callable[[str], None], role_prefix: str) -> str:
+    """Return the name of the upload bucket for this account, region and prefix, and create the bucket if necessary.
 
     Raise ClientError if another account owns a bucket of that name.
     """
-    s3, name = account.client("s3"), f"etcd-resize-{account.account_id}-{account.region}"
+    s3, name = (
+        account.client("s3"),
+        format_upload_bucket_name(account.account_id, account.region, role_prefix),
+    )
     try:
         s3.head_bucket(Bucket=name, ExpectedBucketOwner=account.account_id)
     except ClientError as error:

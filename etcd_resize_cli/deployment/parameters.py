@@ -54,7 +54,9 @@ def check_characters(values: Mapping[str, str], declarations: Mapping[str, Mappi
     for name, value in values.items():
         declaration = declarations.get(name, {})
         pattern = declaration.get("AllowedPattern")
-        if pattern and (character := describe_refused_character(value, pattern)):
+        # The pattern of a list applies to each of its items.
+        text = value.replace(",", "") if declaration.get("Type") == "CommaDelimitedList" else value
+        if pattern and (character := describe_refused_character(text, pattern)):
             rule = declaration.get("ConstraintDescription", f"must match {pattern}")
             problems.append(f"{name} has {character}, which is not allowed: it {rule}")
     if problems:

@@ -45,7 +45,7 @@ def upload_release_and_generate_terraform_config(
             "ClusterSize": str(release_files.load_template()["Parameters"]["ClusterSize"]["Default"]),
             **network,
         }
-    role, options = roles.find_service_role(account), dict(stack.options if stack else {})
+    role, options = roles.find_role_for_stack(account, name, stack), dict(stack.options if stack else {})
     choice = service_roles.choose_service_role(role, "", stack, parameters)
     uses_role = role and role.arn == (choice.role or options.get("RoleARN"))
     if (not role and "RoleARN" not in options) or (
@@ -60,11 +60,12 @@ def upload_release_and_generate_terraform_config(
         )
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
-    url = uploads.upload_release(account, release_files.get_or_build_release_folder(), echo)
-    request = {"RoleARN": choice.role, **options, "TemplateURL": url, "Capabilities": STACK_CAPABILITIES}
-    return hcl.render_configuration(
-        name, account.region, request, {**parameters, **choice.parameters}, stack.id if stack else ""
+    parameters |= choice.parameters
+    url = uploads.upload_release(
+        account, release_files.get_or_build_release_folder(), echo, parameters.get(roles.PREFIX_PARAMETER, "")
     )
+    request = {"RoleARN": choice.role, **options, "TemplateURL": url, "Capabilities": STACK_CAPABILITIES}
+    return hcl.render_configuration(name, account.region, request, parameters, stack.id if stack else "")
 
 
 def _get_parameters_to_import(stack: Stack, vpc: str) -> dict[str, str]:

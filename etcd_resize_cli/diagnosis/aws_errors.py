@@ -84,6 +84,13 @@ AWS_ERROR_ADVICE = (
         command="etcd-resize role",
     ),
     Advice(
+        ("role/etcd-resize-…/AWSCloudFormation",),
+        "A [service role with a prefix](security.md#a-service-role-for-one-prefix) reaches only the resources of its"
+        " own stacks. Check that the stack's name begins with the prefix, and that `RolePrefix` and"
+        " `PermissionsBoundary` have the values that `etcd-resize vpc` prints. If they do, run `etcd-resize role`,"
+        " and repeat the change.",
+    ),
+    Advice(
         ("security token included in the request is expired",),
         "Your credentials expired before CloudFormation had finished. Sign in again, run `etcd-resize role`, and"
         " repeat the change: CloudFormation renews the credentials of [this role](security.md#the-service-role)."

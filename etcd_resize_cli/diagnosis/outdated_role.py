@@ -15,6 +15,7 @@ from etcd_resize_cli.cloud.roles import (
     ServiceRole,
     find_service_role,
     get_declared_role_revision,
+    get_role_prefix,
 )
 from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
 from etcd_resize_cli.compatibility.role_revision import infer_role_revision
@@ -42,7 +43,7 @@ def find_outdated_role_problem(account: Account, stack: Stack) -> Problem | None
     cannot be read.
     """
     with suppress(BotoCoreError, ClientError):
-        role = find_service_role(account)
+        role = find_service_role(account, get_role_prefix(stack))
         is_used = role and (stack.options.get("RoleARN") == role.arn or role.is_boundary_used_by_stack(stack))
         if role and is_used and is_role_outdated(account, role, stack):
             return OUTDATED_ROLE_PROBLEM

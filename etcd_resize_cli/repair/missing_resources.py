@@ -25,6 +25,7 @@ from etcd_resize_cli.cloud import resource_inventory, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, Inventory, StackResource
+from etcd_resize_cli.cloud.roles import get_role_prefix
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, find_stack, get_stack
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
@@ -248,7 +249,7 @@ class _TemplateUpdater:
         return body if isinstance(body, str) else json.dumps(body)
 
     def _upload_template(self, template: str) -> str:
-        return uploads.upload_template(self._account, template, self._echo)
+        return uploads.upload_template(self._account, template, self._echo, get_role_prefix(self._stack))
 
     def _iter_literal_values_for_references(
         self, missing: Collection[StackResource]

@@ -15,6 +15,7 @@ from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
     parameters,
     release_template,
+    service_roles,
 )
 from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
@@ -93,6 +94,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
     snapshot_copies.validate_snapshot_location(requested["RestoreFrom"])
     release_template.check_characters(requested)
+    service_roles.require_new_stack_within_reach(changer, requested)
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )

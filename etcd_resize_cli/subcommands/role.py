@@ -3,22 +3,35 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 from functools import partial
 
-from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import operator_policies, roles, uploads
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY
+from etcd_resize_cli.cloud.role_prefixes import find_prefix_error, list_possible_prefixes
+from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.deployment import preflight, role_stacks
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.subcommands.options import add_parameter_arguments, add_tag_option
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize role``."""
+    parser.add_argument(
+        "--prefix",
+        help="use a role that serves only the stacks whose names begin like this (default: the role of --stack)",
+    )
+    # These abbreviations meant --profile before --prefix existed, and argparse would now find them ambiguous.
+    parser.add_argument("--p", "--pr", dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     add_tag_option(parser)
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument(
         "--template", action="store_true", help="only print its template, for an administrator"
+    )
+    actions.add_argument(
+        "--policy", choices=GRANTS_BY_POLICY, help="only print this IAM policy for its operators"
     )
     actions.add_argument("--delete", action="store_true", help="delete the role, unless a stack uses it")
     parser.add_argument(
@@ -30,26 +43,79 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
-    """Create, update or delete CloudFormation's service role, or print its template.
+    """Create, update or delete a service role of CloudFormation, or print its template or a policy for its operators.
 
-    After a creation or an update, print ``--role-arn ARN``, for use in ``sam deploy $(etcd-resize role)``.
+    After a creation or an update, print sam's options for the role, for use in ``sam deploy $(etcd-resize role)``.
     """
     if arguments.ignore_unreadable_regions and not arguments.delete:
         raise CommandError("--ignore-unreadable-regions needs --delete")
-    echo = partial(print, file=sys.stderr)
+    if arguments.policy and (arguments.words or arguments.tag):
+        raise CommandError(
+            "--policy does not change the role: set its parameters and tags in a separate command"
+        )
+    echo, prefix = partial(print, file=sys.stderr), _choose_prefix(account, name, arguments)
     if arguments.template:
-        print(release_files.read_template_text(service_roles.ROLE_TEMPLATE_NAME), end="")
-        return 0
-    if arguments.delete:
-        service_roles.delete_role(
+        print(role_stacks.render_role_template(prefix), end="")
+    elif arguments.policy:
+        _print_operator_policy(account, name, prefix, arguments.policy)
+    elif arguments.delete:
+        role_stacks.delete_role(
             account,
             echo,
+            prefix=prefix,
             ignore_unreadable_regions=arguments.ignore_unreadable_regions,
             global_options=format_global_options(arguments),
         )
-        return 0
-    service_role = service_roles.create_or_update_role(account, arguments.words, echo, dict(arguments.tag))
-    for warning in preflight.collect_preflight_warnings(account, name, {}):
-        echo(warning)
-    print(f"--role-arn {service_role.arn}")
+    else:
+        role = role_stacks.create_or_update_role(account, arguments.words, echo, dict(arguments.tag), prefix)
+        for warning in preflight.collect_preflight_warnings(account, name, {}):
+            echo(warning)
+        sam_options = ["--role-arn", role.arn]
+        if prefix:
+            sam_options += [
+                "--no-resolve-s3",
+                "--s3-bucket",
+                uploads.ensure_upload_bucket(account, echo, prefix),
+            ]
+            echo(
+                f"New stacks whose names begin with {prefix} get this role. Print the current policy for their"
+                f" operators with one of {', '.join(GRANTS_BY_POLICY)}, like this:\n"
+                f"  {roles.ROLE_COMMAND} --prefix {prefix} --policy on-call"
+            )
+            for warning in role_stacks.list_isolation_warnings(account, role):
+                echo(warning)
+        print(*sam_options)
     return 0
+
+
+def _choose_prefix(account: Account, name: str, arguments: argparse.Namespace) -> str:
+    """Return the prefix of the role that the command line selects, or an empty string for the default role.
+
+    Messages advise ``etcd-resize role`` with the user's ``--stack``, so that option selects the stack's role.
+    """
+    if arguments.prefix is not None:
+        if error := find_prefix_error(arguments.prefix):
+            raise CommandError(error)
+        return str(arguments.prefix)
+    if arguments.template or not list_possible_prefixes(
+        name
+    ):  # The template is printed without a call to AWS.
+        return ""
+    return roles.choose_role_prefix(account, name, find_stack(account, name))
+
+
+def _print_operator_policy(account: Account, stack: str, prefix: str, policy: str) -> None:
+    """Print a policy for the operators of a role. That of a prefix includes the resources that its role names."""
+    if not prefix:
+        document = operator_policies.build_shared_role_policy(policy, stack)
+    elif role := roles.find_service_role(account, prefix):
+        document = operator_policies.build_prefix_role_policy(policy, role.reach)
+    else:
+        raise CommandError(
+            f"there is no role with the prefix {prefix}: run {roles.ROLE_COMMAND} --prefix {prefix}"
+        )
+    if not operator_policies.fits_into_managed_policy(document):
+        print(
+            "This is too long for one managed policy, so divide its statements between two.", file=sys.stderr
+        )
+    print(json.dumps(document, indent=2))

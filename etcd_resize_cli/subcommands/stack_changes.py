@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from etcd_resize.errors import Refused
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import uploads
+from etcd_resize_cli.cloud import roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.console import create_console
@@ -35,7 +35,10 @@ def upload_and_deploy(
         next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
         changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
         return uploads.upload_release(
-            changer.account, release_files.get_or_build_release_folder(), changer.echo
+            changer.account,
+            release_files.get_or_build_release_folder(),
+            changer.echo,
+            requested.get(roles.PREFIX_PARAMETER, ""),
         )
 
     if stack := changer.deploy(upload_release, requested, declared):

@@ -34,6 +34,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     notes += preflight.collect_preflight_warnings(account, name, defaults)
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
-    defaults |= service_roles.get_missing_permissions_boundary_parameter(account, name)
+    defaults |= service_roles.get_missing_role_parameters(account, name)
     print(*(f"{key}={value}" for key, value in defaults.items()))
     return 0

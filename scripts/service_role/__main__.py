@@ -1,7 +1,8 @@
-"""Generate role.yaml, which defines the service role of the stacks and the permissions boundary of their functions.
+"""Generate the templates that define the stacks' service role and the permissions boundary of their functions.
 
     make role
 
+The role of role.yaml serves all stacks. That of prefix-role.yaml serves only those whose names begin with a prefix.
 The permissions are derived from the templates, CloudFormation's resource schemas and IAM's list of actions.
 cfn-lint supplies the schemas and the list.
 """
@@ -22,7 +23,7 @@ import yaml
 from cfnlint.schema import PROVIDER_SCHEMA_MANAGER  # type: ignore[import-untyped]
 
 from etcd_resize_cli.templates import TemplateLoader
-from scripts.service_role.names import Scope, build_arn_pattern, remove_redundant_patterns
+from scripts.service_role.names import PREFIX_VARIABLE, Scope, build_arn_pattern, remove_redundant_patterns
 from scripts.service_role.needs import (
     READ_ACTION_PATTERN,
     RequiredPermission,
@@ -30,8 +31,14 @@ from scripts.service_role.needs import (
     derive_required_permissions,
     iter_template_resources,
 )
+from scripts.service_role.prefix import (
+    PrefixPolicyBuilder,
+    build_foreign_instance_denials,
+    build_foreign_tag_denials,
+)
 from scripts.service_role.statements import (
     BOUNDARY_PLACEHOLDER,
+    PolicyBuilder,
     Statement,
     build_permissions_boundary_statements,
     build_service_role_statements,
@@ -40,8 +47,13 @@ from scripts.service_role.statements import (
 
 ROOT = Path(__file__).parents[2]
 ROLE_TEMPLATE_FILE = ROOT / "role.yaml"
+PREFIX_BY_FILE = {ROLE_TEMPLATE_FILE: "", ROOT / "prefix-role.yaml": PREFIX_VARIABLE}
 PLAYGROUND_PERMISSIONS_FILE = ROOT / "playground/server/permissions.json"
 SKELETON_FILE = Path(__file__).with_name("role.yaml.in")
+VARIANT_BLOCK_PATTERN = re.compile(
+    r"^#@ (?P<variant>shared|prefix)\n(?P<lines>.*?)^#@ end\n", re.MULTILINE | re.DOTALL
+)
+"""The lines of the skeleton that belong only to role.yaml (``shared``) or only to prefix-role.yaml (``prefix``)."""
 MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME = "template.yaml", "watch.yaml", "member.yaml"
 SCHEMA_REGION = "us-east-1"
 EXAMPLE_NESTED_STACK_IDS = ("Etcd", "Member", "Network")
@@ -60,18 +72,28 @@ YAML_KEYWORDS = {"Null", "false", "true"}
 MAX_LINE_LENGTH = 120
 
 
-def generate_role_template(templates: Mapping[str, Any], current_text: str) -> str:
-    """Return the text of role.yaml, with the permissions that the cluster's templates need.
+def generate_role_templates(
+    templates: Mapping[str, Any], current_texts: Mapping[Path, str]
+) -> dict[Path, str]:
+    """Return the text of each of the role's templates, with the permissions that the cluster's templates need.
 
-    If the result differs from ``current_text``, the role's revision number is incremented.
+    The templates share one revision number. It is incremented if one of ``current_texts`` has to change.
     """
-    revision = int(match[1]) if (match := REVISION_PATTERN.search(current_text)) else 1
-    same_revision_text = _render_role_template(templates, revision)
-    return (
-        same_revision_text
-        if same_revision_text == current_text or not match
-        else _render_role_template(templates, revision + 1)
-    )
+    match = REVISION_PATTERN.search(current_texts.get(ROLE_TEMPLATE_FILE, ""))
+    revision = int(match[1]) if match else 1
+
+    def render(number: int) -> dict[Path, str]:
+        return {
+            file: _render_role_template(templates, number, prefix) for file, prefix in PREFIX_BY_FILE.items()
+        }
+
+    texts = render(revision)
+    return texts if current_texts.items() <= texts.items() else render(revision + 1)
+
+
+def read_role_templates() -> dict[Path, str]:
+    """Return the current text of each of the role's templates that exists."""
+    return {file: file.read_text(encoding="utf-8") for file in PREFIX_BY_FILE if file.exists()}
 
 
 def set_required_role_revision(template: str, role: str) -> str:
@@ -97,27 +119,31 @@ def _load_template(path: Path) -> Any:
     return yaml.load(path.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - it is a safe loader
 
 
-def build_template_scopes(templates: Mapping[str, Any]) -> list[Scope]:
+def build_template_scopes(templates: Mapping[str, Any], prefix: str = "") -> list[Scope]:
     """Return one ``Scope`` for each of the cluster's templates. A scope holds the resources and parameters.
 
-    One more scope holds the nested stacks of the example templates.
+    One more scope holds the nested stacks of the example templates. The stacks' names begin with ``prefix``.
     """
     main, watch, member = (
         {resource.name: resource for resource in iter_template_resources(templates[name])}
         for name in (MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME)
     )
-    main_scope = Scope(main, {})
+    main_scope = Scope(main, {}, prefix)
     parameters = main["Watch"].properties["Parameters"]
     watch_scope = Scope(
-        watch, {name: main_scope.build_wildcard_pattern(value) for name, value in parameters.items()}
+        watch, {name: main_scope.build_wildcard_pattern(value) for name, value in parameters.items()}, prefix
     )
     examples = {name: Resource(name, "AWS::CloudFormation::Stack", {}) for name in EXAMPLE_NESTED_STACK_IDS}
-    return [main_scope, watch_scope, Scope(member, {}), Scope(examples, {})]
+    return [main_scope, watch_scope, Scope(member, {}, prefix), Scope(examples, {}, prefix)]
 
 
-def _render_role_template(templates: Mapping[str, Any], revision: int) -> str:
-    """Render role.yaml from its skeleton role.yaml.in by inserting the generated policies and the revision."""
-    all_scopes = build_template_scopes(templates)
+def _render_role_template(templates: Mapping[str, Any], revision: int, prefix: str) -> str:
+    """Render a template from the skeleton role.yaml.in by inserting the generated policies and the revision.
+
+    With a ``prefix``, the result is prefix-role.yaml. Otherwise, it is role.yaml.
+    """
+    all_scopes = build_template_scopes(templates, prefix)
+    builder_type = PrefixPolicyBuilder if prefix else PolicyBuilder
     permissions = collect_required_permissions(all_scopes)
     cluster, functions = (
         build_service_role_statements(
@@ -128,29 +154,53 @@ def _render_role_template(templates: Mapping[str, Any], revision: int) -> str:
             ],
             all_scopes,
             supports_resource_restriction,
+            builder_type,
         )
         for is_cluster_policy in (True, False)
     )
-    roles = {
-        build_arn_pattern(resource, scope)
-        for scope in all_scopes
-        for resource in scope.resources.values()
-        if resource.type == "AWS::IAM::Role"
-    }
-    key_actions = next(
-        statement["Action"] for statement in cluster if "kms:ScheduleKeyDeletion" in statement["Action"]
+    boundary = build_permissions_boundary_statements(all_scopes, builder_type)
+    role_actions = {permission.action for permission in permissions}
+    key_actions = sorted(
+        action
+        for action in role_actions
+        if "key" in list_resource_types(action) and not READ_ACTION_PATTERN.match(action)
     )
+    if prefix:
+        unrestricted = [
+            action for entry in boundary if entry["Resource"] == ["*"] for action in entry["Action"]
+        ]
+        boundary += build_foreign_tag_denials(unrestricted, list_resource_types)
+    denials = [
+        *build_foreign_instance_denials(role_actions, list_resource_types),
+        *build_foreign_tag_denials(role_actions, list_resource_types),
+    ]
     values = {
         "REVISION": str(revision),
-        "ROLES": _format_yaml_list(remove_redundant_patterns(roles), 18),
-        "KEY_ACTIONS": _format_yaml_list(
-            [action for action in key_actions if not READ_ACTION_PATTERN.match(action)], 14
-        ),
-        "BOUNDARY": _format_statements(build_permissions_boundary_statements(all_scopes)),
+        "SUFFIX": f"-{prefix}" if prefix else "",
+        "ROLES": _format_yaml_list(_list_arn_patterns(all_scopes, "AWS::IAM::Role"), 18),
+        "LAYERS": _format_yaml_list(_list_arn_patterns(all_scopes, "AWS::Lambda::LayerVersion"), 14),
+        "KEY_ACTIONS": _format_yaml_list(key_actions, 14),
+        "BOUNDARY": _format_statements(boundary),
         "CLUSTER": _format_statements(cluster),
         "FUNCTIONS": _format_statements(functions),
+        "EC2_DENIALS": _format_statements(denials),
     }
-    return re.sub(r"@([A-Z_]+)@", lambda match: values[match[1]], SKELETON_FILE.read_text(encoding="utf-8"))
+    variant = "prefix" if prefix else "shared"
+    skeleton = VARIANT_BLOCK_PATTERN.sub(
+        lambda block: block["lines"] if block["variant"] == variant else "",
+        SKELETON_FILE.read_text(encoding="utf-8"),
+    )
+    return re.sub(r"@([A-Z0-9_]+)@", lambda match: values[match[1]], skeleton)
+
+
+def _list_arn_patterns(scopes: Iterable[Scope], resource_type: str) -> tuple[str, ...]:
+    """Return the IAM patterns for the ARNs of all resources of one type."""
+    return remove_redundant_patterns(
+        build_arn_pattern(resource, scope)
+        for scope in scopes
+        for resource in scope.resources.values()
+        if resource.type == resource_type
+    )
 
 
 def collect_required_permissions(scopes: Iterable[Scope]) -> list[RequiredPermission]:
@@ -188,7 +238,12 @@ def render_playground_permissions(templates: Mapping[str, Any]) -> str:
 
 def supports_resource_restriction(action: str) -> bool:
     """Return whether an IAM policy can restrict the action to specific resources."""
-    return action not in UNRESTRICTABLE_ACTIONS and bool((_find_iam_action(action) or {}).get("Resources"))
+    return action not in UNRESTRICTABLE_ACTIONS and bool(list_resource_types(action))
+
+
+def list_resource_types(action: str) -> list[str]:
+    """Return the types of the resources on which IAM checks an action."""
+    return list((_find_iam_action(action) or {}).get("Resources") or ())
 
 
 def _format_statements(statements: Iterable[Statement]) -> str:
@@ -198,7 +253,7 @@ def _format_statements(statements: Iterable[Statement]) -> str:
 def _format_statement(statement: Statement) -> str:
     """Format an IAM statement as YAML, indented as an item in a policy document's list."""
     lines = [
-        "          - Effect: Allow",
+        f"          - Effect: {statement.get('Effect', 'Allow')}",
         f"            Action:{_format_yaml_list(statement['Action'], 14)}",
         f"            Resource:{_format_yaml_list(statement['Resource'], 14)}",
     ]
@@ -219,7 +274,7 @@ def _format_yaml_list(values: Sequence[str], indent: int) -> str:
     if len(values) == 1:
         return f" {_format_inline_yaml_value(values[0])}"
     line_start = "\n" + " " * indent
-    if any("$" in value for value in values):
+    if any("$" in value or "*" in value for value in values):
         return line_start + line_start.join(f"- {_format_inline_yaml_value(value)}" for value in values)
     return line_start + line_start.join(
         wrap(f"[{', '.join(values)}]", MAX_LINE_LENGTH - indent, subsequent_indent=" ")
@@ -266,10 +321,11 @@ def _find_iam_action(action: str) -> Mapping[str, Any] | None:
 
 
 def main() -> int:
-    """Write role.yaml and the playground's permissions.json, and set the role's revision in template.yaml."""
-    current_text = ROLE_TEMPLATE_FILE.read_text(encoding="utf-8") if ROLE_TEMPLATE_FILE.exists() else ""
-    role, template = generate_role_template(load_cluster_templates(), current_text), ROOT / MAIN_TEMPLATE_NAME
-    ROLE_TEMPLATE_FILE.write_text(role, encoding="utf-8")
+    """Write the role's templates and the playground's permissions.json, and set the revision in template.yaml."""
+    texts = generate_role_templates(load_cluster_templates(), read_role_templates())
+    for file, text in texts.items():
+        file.write_text(text, encoding="utf-8")
+    role, template = texts[ROLE_TEMPLATE_FILE], ROOT / MAIN_TEMPLATE_NAME
     template.write_text(
         set_required_role_revision(template.read_text(encoding="utf-8"), role), encoding="utf-8"
     )

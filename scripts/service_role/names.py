@@ -38,6 +38,8 @@ SHARED_PSEUDO_PARAMETERS = {"AWS::Partition", "AWS::AccountId"}
 ALARM_SUFFIX = "Alarm"
 """The suffix of the alarms' logical IDs. One pattern covers all alarms, because their names would not fit into a
 policy."""
+PREFIX_VARIABLE = "${Prefix}"
+"""The reference to the parameter of prefix-role.yaml with which the names of its stacks begin."""
 
 
 @dataclass(frozen=True)
@@ -46,11 +48,15 @@ class Scope:
 
     resources: Mapping[str, Resource]
     parameters: Mapping[str, str]
+    prefix: str = ""
+    """The text with which the stack's name begins, or empty if the stack can have any name."""
 
     def build_wildcard_pattern_for_ref(self, logical: str) -> str:
         """Return an IAM wildcard pattern that matches the value of a ``Ref`` to this parameter or resource."""
         if logical in self.parameters:
             return self.parameters[logical]
+        if logical == "AWS::StackName":
+            return f"{self.prefix}*"
         return build_name_pattern(self.resources[logical], self) if logical in self.resources else "*"
 
     def build_wildcard_pattern(self, value: Any) -> str:
@@ -94,14 +100,14 @@ def build_name_pattern(resource: Resource, scope: Scope) -> str:
         if key in resource.properties:
             return scope.build_wildcard_pattern(resource.properties[key])
     if resource.type == "AWS::Lambda::LayerVersion":
-        # SAM uses the logical ID as prefix, and the ARN ends with the version.
-        return f"{resource.name}*"
+        # The name is the parameter RolePrefix followed by the logical ID, and the ARN ends with the version.
+        return f"{scope.prefix}{resource.name}*"
     if resource.type not in ARN_FORMATS:
         return "*"
     if resource.type == "AWS::CloudWatch::Alarm" and resource.name.endswith(ALARM_SUFFIX):
-        return f"*{ALARM_SUFFIX}-*"
-    generated = f"*-{resource.name}-*"
-    return generated.lower() if resource.type == "AWS::S3::Bucket" else generated
+        return f"{scope.prefix}*{ALARM_SUFFIX}-*"
+    logical_id = resource.name.lower() if resource.type == "AWS::S3::Bucket" else resource.name
+    return f"{scope.prefix}*-{logical_id}-*"
 
 
 def build_arn_pattern(resource: Resource, scope: Scope) -> str:

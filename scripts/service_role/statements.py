@@ -107,12 +107,13 @@ def build_service_role_statements(
     permissions: Collection[RequiredPermission],
     scopes: Iterable[Scope],
     supports_resources: Callable[[str], bool],
+    builder_type: type[PolicyBuilder] = PolicyBuilder,
 ) -> list[Statement]:
     """Return the statements that grant CloudFormation the required permissions.
 
     ``supports_resources`` returns whether IAM can restrict an action to specific resources.
     """
-    builder, arns_by_type = PolicyBuilder(), dict[str, set[str]]()
+    builder, arns_by_type = builder_type(), dict[str, set[str]]()
     for scope in scopes:
         for resource in scope.resources.values():
             if resource.type in ARN_FORMATS:
@@ -167,9 +168,11 @@ def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict
     return entries
 
 
-def build_permissions_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
+def build_permissions_boundary_statements(
+    scopes: Iterable[Scope], builder_type: type[PolicyBuilder] = PolicyBuilder
+) -> list[Statement]:
     """Return the statements of the permissions boundary: everything that the functions' roles are allowed to do."""
-    builder = PolicyBuilder()
+    builder = builder_type()
     for scope in scopes:
         for resource in scope.resources.values():
             for statement in _find_function_role_grants(resource, scope):

@@ -15,7 +15,7 @@ from tests.support.fakes.speedups import speed_up_fake_stacks
 @pytest.fixture(autouse=True)
 def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (roles, service_roles, outdated_role):
-        monkeypatch.setattr(module, "find_service_role", lambda _: None)
+        monkeypatch.setattr(module, "find_service_role", lambda *_: None)
 
 
 @pytest.fixture(autouse=True)

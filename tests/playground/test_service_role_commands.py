@@ -31,6 +31,38 @@ def run_shell_command(playground: Playground, folder: Path, command: str) -> str
     return process.stdout
 
 
+def test_role_for_a_prefix_is_created_refused_if_it_overlaps_and_deleted(
+    playground: Playground, tmp_path: Path
+) -> None:
+    def run(command: str) -> str:
+        return run_shell_command(playground, tmp_path, command)
+
+    (create,) = read_commands_inline("docs/guides/production.md", "etcd-resize role")
+    (policy_commands,) = read_command_blocks("docs/reference/permissions.md")["Print a policy"]
+    cloudformation, bucket = playground.client("cloudformation"), "orders-etcd-resize-000000000000-us-east-1"
+    cloudformation.create_stack(StackName="orders-api", TemplateBody=DEPENDENT_STACK_TEMPLATE)
+    printed = run(f"{create} CopyBuckets=my-copies Secrets=shared/a,shared/b 2>&1")
+    assert printed.endswith(f"--role-arn {ROLE_ARN}-orders --no-resolve-s3 --s3-bucket {bucket}\n")
+    assert "are not moved to it: orders-api in us-east-1" in printed
+    assert "default service role" not in printed
+    assert run("etcd-resize role --stack orders-api") == f"--role-arn {ROLE_ARN}\n", (
+        "an existing stack does not move"
+    )
+    printed = run("etcd-resize role --stack orders-new Buckets=imports 2>&1")
+    assert "Warning: the default service role etcd-resize exists" in printed
+    assert "overlaps orders" in run(f"! {create}-eu 2>&1")
+    run("\n".join(policy_commands))
+    assert 'role/etcd-resize"' in (tmp_path / "on-call.json").read_text(encoding="utf-8")
+    policy = (tmp_path / "orders-deploy.json").read_text(encoding="utf-8")
+    assert all(name in policy for name in (":::imports/*", ":::my-copies/", "secret:shared/b-")), (
+        "values are kept"
+    )
+    assert "RolePrefix=orders" in run("etcd-resize vpc --stack orders-new").split()
+    run(f"{create} --delete && etcd-resize role --delete")
+    assert playground.get_stack_status(f"{ROLE_STACK_NAME}-orders") == ""
+    cloudformation.delete_stack(StackName="orders-api")
+
+
 def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp_path: Path) -> None:
     (delete,) = read_commands_inline("docs/reference/security.md", "etcd-resize role --delete")
     run_shell_command(playground, tmp_path, "\n".join(ADMINISTRATOR_COMMANDS))

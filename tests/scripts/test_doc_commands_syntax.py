@@ -146,7 +146,9 @@ def test_etcd_resize_commands_parse_and_use_declared_parameters() -> None:
         )
         named = {word.partition("=")[0] for word in words if re.match(r"[A-Z]\w+=", word)}
         role_parameters = (
-            set(release_files.load_template("role.yaml")["Parameters"]) if words[0] == "role" else set()
+            set(release_files.load_template("prefix-role.yaml")["Parameters"])
+            if words[0] == "role"
+            else set()
         )
         assert named <= parameters | role_parameters, f"{page}: {command}"
 

@@ -11,6 +11,7 @@ import botocore.session
 import pytest
 from botocore import xform_name
 
+from etcd_resize_cli.cloud.operator_policies import build_shared_role_policy, fits_into_managed_policy
 from etcd_resize_cli.cloud.permissions import ALL_GRANTS, GRANTS_BY_POLICY, STACK_NAMES, get_iam_action
 from etcd_resize_cli.cloud.resource_inventory import CHECKED_RESOURCE_TYPES
 from playground.host.tools import ROOT
@@ -19,14 +20,13 @@ from scripts.service_role import __main__ as service_role
 from scripts.service_role.needs import READ_ACTION_PATTERN
 from tests.support.stacks.permissions import read_operator_policy
 
-MAX_POLICY_LENGTH = 6144
-"""IAM's limit for a managed policy, without whitespace."""
 SOURCE_FILES = (
     *ROOT.glob("etcd_resize_cli/**/*.py"),
     *(ROOT / "functions/etcd_resize/aws" / name for name in ("__init__.py", "queries.py")),
 )
 ACTIONS_WITHOUT_GRANT = {
     "sts:GetCallerIdentity",  # This action needs no permission.
+    "iam:ListRoles",  # Only `etcd-resize role` calls it, which needs an administrator.
     "iam:DeleteRole",  # This is no call, but the command's own function delete_role.
     "lambda:GetPolicy",  # The command calls IAM's method of the same name.
 }
@@ -74,10 +74,11 @@ def test_page_says_what_each_command_needs() -> None:
 
 
 @pytest.mark.parametrize("name", GRANTS_BY_POLICY)
-def test_policy_fits_into_a_managed_policy_after_it_is_adapted(name: str) -> None:
-    policy = read_operator_policy(name, "x" * 20, "b" * 63)
+@pytest.mark.parametrize("stack", ["etcd", "x" * 52])
+def test_policy_fits_into_a_managed_policy_after_it_is_adapted(name: str, stack: str) -> None:
+    policy = read_operator_policy(name, stack, "b" * 63)
     assert STACK_NAMES not in json.dumps(policy)
-    assert len(json.dumps(policy, separators=(",", ":"))) <= MAX_POLICY_LENGTH
+    assert fits_into_managed_policy(policy)
 
 
 def test_iam_knows_each_action_and_can_restrict_it_to_its_resources() -> None:
@@ -90,7 +91,7 @@ def test_iam_knows_each_action_and_can_restrict_it_to_its_resources() -> None:
 def test_read_only_policy_only_reads_and_invokes_the_health_function() -> None:
     other_actions = {
         action: statement["Resource"]
-        for statement in permissions.build_statements(GRANTS_BY_POLICY["read-only"])
+        for statement in build_shared_role_policy("read-only", "etcd")["Statement"]
         for action in statement["Action"]
         if not READ_ACTION_PATTERN.match(action) and action != "logs:FilterLogEvents"
     }

@@ -62,6 +62,7 @@ def test_templates_refer_only_to_files_of_the_release(built: Path, tmp_path: Pat
         "template.yaml",
         "network.yaml",
         "role.yaml",
+        "prefix-role.yaml",
         "upload.sh",
         "LICENSE",
         "NOTES.md",

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.deployment.service_roles import get_bundled_role_revision
+from etcd_resize_cli.deployment.role_stacks import get_bundled_role_revision
 from etcd_resize_cli.diagnosis.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files
@@ -60,9 +60,8 @@ def _get_allowed_actions(*policies: str) -> set[str]:
 
 
 def test_role_has_the_permissions_that_the_templates_need() -> None:
-    assert service_role.generate_role_template(TEMPLATES, ROLE_TEMPLATE_TEXT) == ROLE_TEMPLATE_TEXT, (
-        "run make role"
-    )
+    texts = service_role.read_role_templates()
+    assert service_role.generate_role_templates(TEMPLATES, texts) == texts, "run make role"
 
 
 def test_template_requires_the_revision_of_the_role() -> None:
@@ -109,7 +108,8 @@ def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_rev
 )
 def test_a_new_resource_or_property_needs_a_new_revision(templates: Mapping[str, Any], action: str) -> None:
     assert action not in ROLE_TEMPLATE_TEXT
-    changed = service_role.generate_role_template(templates, ROLE_TEMPLATE_TEXT)
+    texts = service_role.generate_role_templates(templates, service_role.read_role_templates())
+    changed = texts[service_role.ROLE_TEMPLATE_FILE]
     assert action in changed
     assert (
         int(service_role.REVISION_PATTERN.search(changed)[1])

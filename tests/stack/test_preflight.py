@@ -17,7 +17,7 @@ from rich.console import Console
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.deployment import preflight, role_stacks
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
@@ -64,7 +64,7 @@ def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
     (role,) = playground.client("cloudformation").describe_stacks(StackName="etcd-resize-role")["Stacks"]
     assert role["Tags"] == [{"Key": "team", "Value": "data"}]
     if not had_role:
-        service_roles.delete_role(account)
+        role_stacks.delete_role(account)
 
 
 def test_checks_are_skipped_without_permissions(account: Account, playground: Playground) -> None:

@@ -15,7 +15,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment import role_stacks, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import RoleChoice, choose_service_role, format_no_role_warning
 from etcd_resize_cli.errors import CommandError
@@ -88,7 +88,7 @@ def test_warning_without_a_role_says_when_the_credentials_expire() -> None:
 
 
 def test_revision_matches_the_role_template() -> None:
-    assert f"'{service_roles.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
+    assert f"'{role_stacks.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
 
 
 class FakeAccount:
@@ -97,7 +97,7 @@ class FakeAccount:
     def __init__(self, role: ServiceRole | None, *, denied: bool = False) -> None:
         self.role, self.denied = role, denied
 
-    def look_up(self, _: object) -> ServiceRole | None:
+    def look_up(self, *_: object) -> ServiceRole | None:
         if self.denied:
             raise ClientError(
                 {"Error": {"Code": "AccessDenied", "Message": "not authorized: iam:GetRole"}}, "GetRole"
@@ -132,7 +132,7 @@ def _set_up_changer(
     monkeypatch: pytest.MonkeyPatch, account: FakeAccount, stack: Stack | None, role: str = ""
 ) -> FakeChanger:
     current_stack[0] = stack
-    monkeypatch.setattr(service_roles, "find_service_role", account.look_up)
+    monkeypatch.setattr(service_roles, "find_role_for_stack", account.look_up)
     monkeypatch.setattr(service_roles, "find_stack", lambda *_: current_stack[0])
     monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
     return FakeChanger(cast("Account", account), "etcd", Console(), role)

@@ -13,7 +13,7 @@ from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment import role_stacks
 from etcd_resize_cli.templates import TemplateLoader
 
 ROLE_ARN = "arn:aws:iam::123456789012:role/etcd-resize"
@@ -23,22 +23,22 @@ def test_role_is_recreated_if_only_its_stack_is_left(monkeypatch: pytest.MonkeyP
     """CloudFormation assumes that the role still exists, so one update removes it and a second one adds it again."""
     updates: list[dict[str, Any]] = []
 
-    def look_up(_: object) -> ServiceRole | None:
+    def look_up(*_: object) -> ServiceRole | None:
         exists = updates and "Role" in _parse_template_body(updates[-1])["Resources"]
         return (
-            ServiceRole(ROLE_ARN, "boundary", service_roles.get_bundled_role_revision(), "stack")
+            ServiceRole(ROLE_ARN, "boundary", role_stacks.get_bundled_role_revision(), "stack")
             if exists
             else None
         )
 
     client = SimpleNamespace(update_stack=lambda **request: updates.append(request))
     stack = Stack(roles.ROLE_STACK_NAME, "id", "CREATE_COMPLETE", {"ManagedPolicyArns": "arn"}, {})
-    monkeypatch.setattr(service_roles, "find_service_role", look_up)
-    monkeypatch.setattr(service_roles, "describe_role", lambda _: None)
-    monkeypatch.setattr(service_roles, "find_stack", lambda *_: stack)
-    monkeypatch.setattr(service_roles, "_wait_for_stack", lambda *_: None)
+    monkeypatch.setattr(role_stacks, "find_service_role", look_up)
+    monkeypatch.setattr(role_stacks, "describe_role", lambda *_: None)
+    monkeypatch.setattr(role_stacks, "find_stack", lambda *_: stack)
+    monkeypatch.setattr(role_stacks, "_wait_for_stack", lambda *_: None)
     account = cast("Account", SimpleNamespace(client=lambda _: client))
-    assert service_roles.create_or_update_role(account, [], lambda _: None).arn == ROLE_ARN
+    assert role_stacks.create_or_update_role(account, [], lambda _: None).arn == ROLE_ARN
     first, second = map(_parse_template_body, updates)
     assert first["Resources"].keys() == {"Boundary"}, "the functions of all clusters need it"
     assert first["Resources"]["Boundary"] == second["Resources"]["Boundary"]

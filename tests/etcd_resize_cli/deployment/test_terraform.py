@@ -96,7 +96,7 @@ def test_configuration_is_refused_if_its_first_apply_would_fail(
 ) -> None:
     monkeypatch.setattr(terraform, "find_stack", lambda *_: stack)
     monkeypatch.setattr(terraform, "require_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(roles, "find_service_role", lambda _: role)
+    monkeypatch.setattr(roles, "find_service_role", lambda *_: role)
     with pytest.raises(CommandError, match=remedy):
         terraform.upload_release_and_generate_terraform_config(
             cast("Account", SimpleNamespace()), "etcd", vpc, print

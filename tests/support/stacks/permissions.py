@@ -19,7 +19,7 @@ from typing import Any, Self
 import boto3
 from botocore.config import Config
 
-from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY, STACK_NAMES
+from etcd_resize_cli.cloud.operator_policies import build_shared_role_policy
 from playground.client.account import PACKAGES_BUCKET
 from playground.client.local import Playground
 from playground.host.journal import Journal
@@ -152,10 +152,9 @@ def create_role(playground: Playground, name: str, policy: Mapping[str, Any]) ->
 
 
 def read_operator_policy(name: str, stack_prefix: str, bucket: str) -> dict[str, Any]:
-    """Copy a policy from the manual, and adapt it to a stack's name and a bucket of the user, as the manual says."""
-    bucket_statement, *texts = read_code_samples("docs/reference/permissions.md", "json")
-    text = dict(zip(GRANTS_BY_POLICY, texts, strict=True))[name]
-    policy: dict[str, Any] = json.loads(text.replace(STACK_NAMES, f"{stack_prefix}*"))
+    """Return a policy that ``etcd-resize role --policy`` prints, with the manual's statement for a user's bucket."""
+    (bucket_statement,) = read_code_samples("docs/reference/permissions.md", "json")
+    policy = build_shared_role_policy(name, stack_prefix)
     policy["Statement"].append(json.loads(bucket_statement.replace("my-bucket", bucket)))
     return policy
 

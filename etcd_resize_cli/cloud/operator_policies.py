@@ -1,0 +1,127 @@
+"""Build the operators' IAM policies from the command's list of permissions. This module does no I/O."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Any
+
+from etcd_resize_cli.cloud import permissions
+from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY, STACK_NAMES, Grant
+from etcd_resize_cli.cloud.role_prefixes import MAX_PREFIX_LENGTH, RoleReach
+from etcd_resize_cli.cloud.roles import PREFIX_TAG, ROLE_STACK_NAME, format_role_name
+from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
+
+Statement = dict[str, Any]
+
+READ_ONLY_POLICY = "read-only"
+MAX_MANAGED_POLICY_LENGTH = 6144
+"""IAM's limit, without whitespace (https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html)."""
+IMPORT_DENIAL: Statement = {
+    "Effect": "Deny",
+    "Action": ["cloudformation:CreateChangeSet"],
+    "Resource": ["*"],
+    "Condition": {"ForAnyValue:StringLike": {"cloudformation:ImportResourceTypes": "*"}},
+}
+"""An imported hosted zone would be at the service role's mercy, because IAM cannot tell the zones apart."""
+
+
+def build_shared_role_policy(name: str, stack: str) -> dict[str, Any]:
+    """Return an operator's policy for the stacks that use the default service role, and begin with ``stack``."""
+    statements = _merge_grants(GRANTS_BY_POLICY[name], stack[:MAX_PREFIX_LENGTH])
+    changes = [
+        action
+        for statement in statements
+        for action in statement["Action"]
+        if re.match(r"cloudformation:(?!Describe|Get|List)", action)
+    ]
+    if changes and ROLE_STACK_NAME.startswith(
+        stack
+    ):  # For example, etcd* also matches the service roles' stacks.
+        stacks = [f"arn:*:cloudformation:*:*:stack/{ROLE_STACK_NAME}{suffix}/*" for suffix in ("", "-*")]
+        statements.append({"Effect": "Deny", "Action": changes, "Resource": stacks})
+    return {"Version": "2012-10-17", "Statement": statements}
+
+
+def build_prefix_role_policy(name: str, reach: RoleReach) -> dict[str, Any]:
+    """Return an operator's policy for the stacks that use the service role of a prefix."""
+    statements = _merge_grants(
+        (_confine_grant(grant, reach) for grant in GRANTS_BY_POLICY[name]), reach.prefix
+    )
+    if name != READ_ONLY_POLICY:
+        statements += [*_merge_grants(_grant_named_resources(reach), reach.prefix), IMPORT_DENIAL]
+    return {"Version": "2012-10-17", "Statement": statements}
+
+
+def fits_into_managed_policy(document: object) -> bool:
+    """Return whether IAM accepts a policy of this size as a managed policy."""
+    return len(json.dumps(document, separators=(",", ":"))) <= MAX_MANAGED_POLICY_LENGTH
+
+
+def _confine_grant(grant: Grant, reach: RoleReach) -> Grant:
+    """Replace the resources that all stacks share with those of the prefix, and add the prefix's conditions."""
+    uploads = f"arn:*:s3:::{format_upload_bucket_name(reach.account_id, '*', reach.prefix)}"
+    replacements = {
+        permissions.SAM_STACK: "",
+        permissions.SAM_BUCKET: "",
+        permissions.SERVICE_ROLE: f"arn:*:iam::*:role/{format_role_name(reach.prefix)}",
+        **dict.fromkeys(permissions.LAYERS, f"arn:*:lambda:*:*:layer:{reach.prefix}*"),
+        # Whoever may invoke the provider function controls the cluster, so one pattern saves room and loses nothing.
+        **{
+            f"{permissions.FUNCTION}-{name}": f"{permissions.FUNCTION}-*"
+            for name in ("check", "inside", "resize", "upkeep")
+        },
+        # The files that sam uploads have no suffix.
+        **dict.fromkeys((permissions.UPLOAD_BUCKET, *permissions.UPLOADED_FILES), uploads),
+    }
+    resources = (replacements.get(resource, resource) for resource in grant.resources)
+    condition = dict(grant.condition)
+    if "kms:EnableKey" in grant.actions.split():
+        condition["StringEquals"] = {f"aws:ResourceTag/{PREFIX_TAG}": reach.prefix}
+    if "route53:ChangeResourceRecordSets" in grant.actions.split():
+        condition["ForAllValues:StringLike"] = {
+            "route53:ChangeResourceRecordSetsNormalizedRecordNames": reach.list_record_name_patterns()
+        }
+    return replace(grant, resources=tuple(filter(None, resources)), condition=condition)
+
+
+def _grant_named_resources(reach: RoleReach) -> Iterator[Grant]:
+    """Yield the permissions to read the buckets and secrets that the parameters of the prefix's role name."""
+    objects = reach.list_named_object_patterns()
+    locations = [*objects, *(pattern.partition("/")[0] for pattern in objects)]
+    yield Grant(
+        "read a snapshot", "s3:GetObject s3:ListBucket", tuple(f"arn:*:s3:::{name}" for name in locations)
+    )
+    yield Grant(
+        "read a password",
+        "secretsmanager:GetSecretValue",
+        tuple(f"arn:*:secretsmanager:*:*:secret:{name}-??????" for name in reach.named.get("Secrets", ())),
+    )
+
+
+def _merge_grants(grants: Iterable[Grant], prefix: str) -> list[Statement]:
+    """Return one statement for each combination of resources and conditions, for stacks that begin with ``prefix``."""
+    resources_by_permission: dict[tuple[str, str], set[str]] = {}
+    for grant in grants:
+        for action in grant.actions.split() if grant.resources else ():
+            resources_by_permission.setdefault((action, json.dumps(grant.condition)), set()).update(
+                grant.resources
+            )
+    statements: dict[tuple[str, ...], Statement] = {}
+    for (action, condition), resources in sorted(resources_by_permission.items()):
+        statement: Statement = {"Effect": "Allow", "Action": [], "Resource": sorted(resources)}
+        if condition != "{}":
+            statement["Condition"] = json.loads(condition)
+        statements.setdefault((condition, *sorted(resources)), statement)["Action"].append(action)
+    return [_insert_prefix(statement, prefix) for statement in statements.values()]
+
+
+def _insert_prefix(value: Any, prefix: str) -> Any:
+    """Replace the placeholder ``STACK_NAMES`` in all strings of a statement. The names of buckets are in lowercase."""
+    if isinstance(value, str):
+        return value.replace(STACK_NAMES, f"{prefix.lower() if ':s3:::' in value else prefix}*")
+    if isinstance(value, list):
+        return [_insert_prefix(item, prefix) for item in value]
+    return {key: _insert_prefix(item, prefix) for key, item in value.items()}

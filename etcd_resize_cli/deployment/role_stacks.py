@@ -1,0 +1,256 @@
+"""Create, update and delete the stacks that contain the service roles.
+
+``etcd-resize role`` creates the default role from role.yaml, and a role with a prefix from prefix-role.yaml. Each role
+serves all regions.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError, WaiterError
+
+from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
+from etcd_resize_cli.cloud.roles import (
+    ROLE_COMMAND,
+    ROLE_NAME,
+    ROLE_TAG_PREFIX,
+    ServiceRole,
+    describe_role,
+    find_service_role,
+    format_role_name,
+    format_role_stack_name,
+    parse_role_prefix,
+)
+from etcd_resize_cli.cloud.stacks import (
+    NEVER_CREATED_STATUSES,
+    Stack,
+    find_stack,
+)
+from etcd_resize_cli.deployment import parameters
+from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.errors import CommandError
+
+ROLE_TEMPLATE_NAME, PREFIX_ROLE_TEMPLATE_NAME = "role.yaml", "prefix-role.yaml"
+TEMPLATE_PREFIX_PARAMETER = "Prefix"
+NO_UPDATES_MESSAGE = "No updates are to be performed"
+
+
+def get_bundled_role_revision() -> int:
+    """Return the revision of the role.yaml that is bundled with this release."""
+    return int(
+        parse_tags(release_files.load_template(ROLE_TEMPLATE_NAME)["Resources"]["Role"]["Properties"])[
+            f"{ROLE_TAG_PREFIX}revision"
+        ]
+    )
+
+
+def _get_template_name(prefix: str) -> str:
+    return PREFIX_ROLE_TEMPLATE_NAME if prefix else ROLE_TEMPLATE_NAME
+
+
+def render_role_template(prefix: str) -> str:
+    """Return the text of the role's template. The parameter ``Prefix`` accepts only this validated prefix."""
+    declaration = f"\n  {TEMPLATE_PREFIX_PARAMETER}:\n"
+    return release_files.read_template_text(_get_template_name(prefix)).replace(
+        declaration, f"{declaration}    Default: '{prefix}'\n    AllowedValues: ['{prefix}']\n"
+    )
+
+
+def require_unused_prefix(account: Account, prefix: str) -> None:
+    """Raise CommandError if the prefix overlaps that of another service role in the account."""
+    candidates = (
+        parse_role_prefix(role["RoleName"]) for role in paginate(account.client("iam"), "list_roles", "Roles")
+    )
+    others = [
+        other for other in candidates if other and other != prefix and find_service_role(account, other)
+    ]
+    if error := find_prefix_error(prefix, others):
+        raise CommandError(error)
+
+
+def list_isolation_warnings(account: Account, role: ServiceRole) -> Iterator[str]:
+    """Yield a warning for each way in which the stacks of a prefix are not isolated from the rest of the account."""
+    if find_service_role(account):
+        yield (
+            f"Warning: the default service role {ROLE_NAME} exists. Whoever can deploy a stack with it can still reach"
+            f" the stacks that begin with {role.prefix}. Delete it when no stack uses it any more."
+        )
+    if not role.has_generated_boundary:
+        yield (
+            f"Warning: the functions get the permissions boundary {role.boundary}. They are confined to the prefix"
+            " only as far as that policy confines them."
+        )
+    stacks, errors_by_region = _find_stacks(
+        account, lambda stack: stack["StackName"].startswith(role.prefix) and stack.get("RoleARN") != role.arn
+    )
+    if stacks:
+        yield (
+            f"Warning: these stacks begin with {role.prefix}, but do not use its role, and are not moved to it:"
+            f" {', '.join(stacks)}. The prefix's operators and functions can update them, and so use the service roles"
+            " of these stacks. To prevent that, choose a prefix with which no other stack begins."
+        )
+    if errors_by_region:
+        regions = ", ".join(sorted(errors_by_region))
+        yield f"These regions could not be checked for other stacks with the prefix: {regions}."
+
+
+def create_or_update_role(
+    account: Account,
+    assignments: Sequence[str],
+    echo: Callable[[str], None],
+    tags: Mapping[str, str] | None = None,
+    prefix: str = "",
+) -> ServiceRole:
+    """Create a service role, or update it to this release. Omitted parameters and tags keep their values."""
+    name, role = format_role_name(prefix), find_service_role(account, prefix)
+    template = release_files.load_template(_get_template_name(prefix))
+    declared = {
+        key: value["Type"]
+        for key, value in template["Parameters"].items()
+        if key != TEMPLATE_PREFIX_PARAMETER
+    }
+    requested = parameters.parse_assignments(assignments, declared)
+    parameters.check_characters(requested, template["Parameters"])
+    if role and not (requested or tags) and role.revision >= get_bundled_role_revision():
+        return role
+    if role and role.revision > get_bundled_role_revision():
+        raise CommandError(f"the role {name} is newer than this release: install the newest etcd-resize")
+    if prefix and not role:
+        require_unused_prefix(account, prefix)
+    role_account = account.with_region(role.region) if role else account
+    stack = find_stack(role_account, role.stack_id if role else format_role_stack_name(prefix))
+    if stack and stack.status in NEVER_CREATED_STATUSES:
+        _delete_role_stack(role_account, stack.id)
+        stack = None
+    echo(f"{'updating' if stack else 'creating'} the service role {name}, which takes half a minute")
+    # If the role was deleted by hand, CloudFormation still considers it complete. Remove it from the template
+    # first, so that the next update recreates it. Keep the boundary, which all clusters need in the meantime.
+    if stack and describe_role(account, prefix) is None:
+        body = {section: part for section, part in template.items() if section != "Outputs"}
+        body["Resources"] = {"Boundary": template["Resources"]["Boundary"]}
+        _deploy_role_stack(role_account, stack, prefix, requested, json.dumps(body))
+        requested = {}
+    _deploy_role_stack(role_account, stack, prefix, requested, tags=tags)
+    new_role = find_service_role(account, prefix)
+    assert new_role  # noqa: S101 - its stack is complete
+    return new_role
+
+
+def delete_role(
+    account: Account,
+    echo: Callable[[str], None] = print,
+    *,
+    prefix: str = "",
+    ignore_unreadable_regions: bool = False,
+    global_options: str = "",
+) -> None:
+    """Delete the service role and its stack.
+
+    Raise CommandError while another stack uses the role, because that stack could no longer be changed or deleted.
+    A region whose stacks cannot be listed may contain such a stack, so it also prevents the deletion, unless the user
+    chooses to ignore it. ``global_options`` is added to the command that the error suggests.
+    """
+    name, role = format_role_name(prefix), find_service_role(account, prefix)
+    command = f"{ROLE_COMMAND} --prefix {prefix}" if prefix else ROLE_COMMAND
+    if role is None:
+        raise CommandError(f"there is no role {name} in this account")
+    stacks, errors_by_region = _find_stacks(account, lambda stack: stack.get("RoleARN") == role.arn)
+    if stacks:
+        raise CommandError(f"these stacks use the role {name}, so delete them first: {', '.join(stacks)}")
+    if errors_by_region:
+        region, error = min(errors_by_region.items())
+        warning = (
+            f"the stacks of these regions cannot be listed: {', '.join(sorted(errors_by_region))}.\n"
+            f"The error in {region} was: {error}\n"
+            f"If a stack there uses the role {name}, it can be neither changed nor deleted without the role."
+        )
+        if not ignore_unreadable_regions:
+            raise CommandError(
+                f"nothing was deleted, because {warning} If you have no cluster in these regions, run:\n"
+                f"  {command} --delete --ignore-unreadable-regions {global_options}".rstrip()
+            )
+        echo(f"Warning: {warning} {command} creates it again.")
+    _delete_role_stack(account.with_region(role.region), role.stack_id)
+
+
+def _find_stacks(
+    account: Account, is_wanted: Callable[[Mapping[str, Any]], bool]
+) -> tuple[list[str], dict[str, str]]:
+    """Search all regions for top-level stacks whose description ``is_wanted`` accepts.
+
+    Return the name and region of each stack, and the error of each region whose stacks cannot be listed.
+    """
+    stacks, errors_by_region = list[str](), dict[str, str]()
+    for description in account.client("ec2").describe_regions()["Regions"]:
+        region = description["RegionName"]
+        try:
+            stacks.extend(
+                f"{stack['StackName']} in {region}"
+                for stack in paginate(account.client("cloudformation", region), "describe_stacks", "Stacks")
+                if is_wanted(stack) and not stack.get("ParentId")
+            )
+        except (BotoCoreError, ClientError) as error:
+            denials.dismiss(error)
+            errors_by_region[region] = format_aws_error(error)
+    return stacks, errors_by_region
+
+
+def _deploy_role_stack(
+    account: Account,
+    stack: Stack | None,
+    prefix: str,
+    requested: Mapping[str, str],
+    body: str = "",
+    *,
+    tags: Mapping[str, str] | None = None,
+) -> None:
+    """Create or update the role's stack from ``body``, by default the role's template, and wait for the result."""
+    client = account.client("cloudformation")
+    declared = release_files.load_template(_get_template_name(prefix))["Parameters"]
+    requested = {**requested, **({TEMPLATE_PREFIX_PARAMETER: prefix} if prefix else {})}
+    arguments: dict[str, Any] = {
+        "TemplateBody": body or render_role_template(prefix),
+        "Capabilities": ["CAPABILITY_NAMED_IAM"],
+        "Parameters": build_update_parameters(
+            requested, {*declared} & {*(stack.parameters if stack else ())}
+        ),
+    }
+    if tags:
+        arguments["Tags"] = format_tags({**parse_tags(stack.options if stack else {}), **tags})
+    if stack is None:  # All clusters need this stack, so protect it against accidental deletion.
+        created = client.create_stack(
+            StackName=format_role_stack_name(prefix), EnableTerminationProtection=True, **arguments
+        )
+        _wait_for_stack(account, "stack_create_complete", created["StackId"])
+        return
+    try:
+        client.update_stack(StackName=stack.id, **arguments)
+    except ClientError as error:
+        if NO_UPDATES_MESSAGE not in str(error):
+            raise
+    else:
+        _wait_for_stack(account, "stack_update_complete", stack.id)
+
+
+def _delete_role_stack(account: Account, stack: str) -> None:
+    client = account.client("cloudformation")
+    client.update_termination_protection(StackName=stack, EnableTerminationProtection=False)
+    client.delete_stack(StackName=stack)
+    _wait_for_stack(account, "stack_delete_complete", stack)
+
+
+def _wait_for_stack(account: Account, waiter_name: str, stack: str) -> None:
+    """Wait with the named boto3 waiter. Raise CommandError with the reason if the stack operation fails."""
+    try:
+        account.client("cloudformation").get_waiter(waiter_name).wait(
+            StackName=stack, WaiterConfig={"Delay": 2, "MaxAttempts": 300}
+        )
+    except WaiterError as error:
+        raise CommandError(explain_last_failure(account, stack)) from error

@@ -1,0 +1,177 @@
+"""Test which stacks get a service role with a prefix, and which prefixes and changes the command refuses."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import format_tags
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import role_stacks, service_roles
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import restore, role
+
+IAM = "arn:aws:iam::123456789012"
+DEFAULT_ROLE, ORDERS_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/etcd-resize-orders"
+DEFAULT = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions"}
+ORDERS = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions-orders", "RolePrefix": "orders"}
+
+
+@pytest.fixture(autouse=True)
+def _without_a_service_role() -> None:
+    """Override the fixture of conftest.py, because these accounts have roles."""
+
+
+def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> Mock:
+    """Return an account with the default role, a role for ``orders``, and a foreign role with a similar name."""
+    common = {"revision": str(role_stacks.get_bundled_role_revision()), "stack": "arn"}
+    tags_by_role = {
+        "etcd-resize": {**common, "boundary": DEFAULT["PermissionsBoundary"]},
+        "etcd-resize-orders": {
+            **common,
+            "boundary": ORDERS["PermissionsBoundary"],
+            "prefix": "orders",
+            **orders_tags,
+        },
+        "etcd-resize-deployer": {},
+    }
+
+    def get_role(RoleName: str) -> dict[str, Any]:  # noqa: N803 - boto3's name
+        if RoleName not in tags_by_role:
+            raise ClientError({"Error": {"Code": error_code}}, "GetRole")
+        tags = {f"etcd-resize:{key}": value for key, value in tags_by_role[RoleName].items()}
+        return {"Role": {"Arn": f"{IAM}:role/{RoleName}", "Tags": format_tags(tags)}}
+
+    account = Mock()
+    account.client().get_role = get_role
+    account.client().get_paginator().paginate.return_value = [
+        {"Roles": [{"RoleName": name} for name in tags_by_role]}
+    ]
+    account.client().get_template.return_value = {
+        "TemplateBody": {"Metadata": {"EtcdResize": {"ServiceRoleRevision": 2}}}
+    }
+    return account
+
+
+def make_stack(parameters: Mapping[str, str], role: str, status: str = "UPDATE_COMPLETE") -> Stack:
+    return Stack("orders-prod", "arn", status, parameters, {}, {"RoleARN": role})
+
+
+def prepare_deploy(
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    *,
+    stack: Stack | None = None,
+    role: str = "",
+    account: Mock | None = None,
+    **requested: str,
+) -> tuple[str, dict[str, str]]:
+    """Return the role and the parameters with which ``deploy`` would change a stack."""
+    monkeypatch.setattr(service_roles, "find_stack", lambda *_: stack)
+    monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
+    changer = StackChanger(account or make_account(), name, Mock(), role)
+    changer, parameters = service_roles.choose_service_role_and_prepare_stack(changer, requested)
+    return changer.role, parameters
+
+
+@pytest.mark.parametrize(
+    "prefix",
+    [
+        *("", "Orders", "1st", "orders*", "a/b", "orders\n", "x" * 21),
+        *("e", "etcd", "etcd-", "etcd-resize", "etcd-resize-role-x", "aws", "order", "orders-eu"),
+    ],
+)
+def test_malformed_long_or_overlapping_prefix_is_refused(prefix: str) -> None:
+    with pytest.raises(CommandError, match="the prefix "):
+        role.run(make_account(), "etcd", build_parser().parse_args(["role", f"--prefix={prefix}"]))
+
+
+@pytest.mark.parametrize("prefix", ["x" * 20, "etcd-prod", "my-orders", "deployer", "ordeal-", "orders"])
+def test_other_prefixes_are_accepted(prefix: str) -> None:
+    assert find_prefix_error(prefix) == ""
+    role_stacks.require_unused_prefix(make_account(), prefix)
+
+
+@pytest.mark.parametrize("name", ["orders", "orders2", "orders-with-a-name-of-more-than-twenty"])
+def test_new_stack_gets_the_role_of_its_prefix(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    assert prepare_deploy(monkeypatch, name) == (ORDERS_ROLE, ORDERS)
+    assert prepare_deploy(monkeypatch, name, role=ORDERS_ROLE) == (ORDERS_ROLE, ORDERS)
+    assert prepare_deploy(monkeypatch, name, role="etcd-resize") == (DEFAULT_ROLE, DEFAULT)
+
+
+@pytest.mark.parametrize("name", ["etcd", "order", "my-orders", "Orders", "deployer"])
+@pytest.mark.parametrize("error_code", ["NoSuchEntity", "AccessDenied"])
+def test_other_new_stacks_get_the_default_role(
+    monkeypatch: pytest.MonkeyPatch, name: str, error_code: str
+) -> None:
+    assert prepare_deploy(monkeypatch, name, account=make_account(error_code)) == (DEFAULT_ROLE, DEFAULT)
+    with pytest.raises(CommandError, match="only stacks whose names begin with orders"):
+        prepare_deploy(monkeypatch, name, role=ORDERS_ROLE)
+
+
+def test_existing_stacks_keep_their_role_and_cannot_be_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    old, new = make_stack(DEFAULT, DEFAULT_ROLE), make_stack(ORDERS, ORDERS_ROLE)
+    assert prepare_deploy(monkeypatch, old.name, stack=old) == ("", {})
+    assert prepare_deploy(monkeypatch, new.name, stack=new) == ("", {"RolePrefix": "orders"})
+    moves: list[tuple[Stack, dict[str, Any]]] = [
+        *((old, {"role": ORDERS_ROLE}), (old, {"RolePrefix": "orders"})),
+        *((new, {"role": DEFAULT_ROLE}), (new, {"RolePrefix": ""})),
+    ]
+    for stack, change in moves:
+        with pytest.raises(CommandError, match="cannot move"):
+            prepare_deploy(monkeypatch, stack.name, stack=stack, **change)
+
+
+def test_new_stack_does_not_inherit_the_boundary_of_another_role(monkeypatch: pytest.MonkeyPatch) -> None:
+    for parameters, arn in ((DEFAULT, DEFAULT_ROLE), (ORDERS, ORDERS_ROLE)):
+        failed = make_stack(parameters, arn, "ROLLBACK_COMPLETE")
+        assert prepare_deploy(monkeypatch, failed.name, stack=failed) == (ORDERS_ROLE, ORDERS)
+    lost_parameters: dict[str, Any] = ORDERS
+    assert prepare_deploy(monkeypatch, "etcd", **lost_parameters) == (
+        DEFAULT_ROLE,
+        {**DEFAULT, "RolePrefix": ""},
+    )
+    with pytest.raises(CommandError, match="leave out PermissionsBoundary"):
+        prepare_deploy(monkeypatch, "orders", PermissionsBoundary=f"{IAM}:policy/company")
+
+
+def test_refusal_names_the_command_that_extends_the_role(monkeypatch: pytest.MonkeyPatch) -> None:
+    requested: dict[str, Any] = {"BaseUserData": "s3://config/base.yaml", "SnapshotCopyBucket": "copies"}
+    with pytest.raises(CommandError) as refusal:
+        prepare_deploy(monkeypatch, "orders", account=make_account(Buckets="one two"), **requested)
+    assert (
+        refusal.value.command == "etcd-resize role --prefix orders Buckets=one,two,config CopyBuckets=copies"
+    )
+    extended = make_account(Buckets="one two config", CopyBuckets="copies")
+    assert prepare_deploy(monkeypatch, "orders", account=extended, **requested)[0] == ORDERS_ROLE
+    assert prepare_deploy(monkeypatch, "etcd", **requested)[0] == DEFAULT_ROLE
+
+
+def test_restore_checks_the_role_before_it_downloads_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restore, "find_stack", lambda *_: None)
+    monkeypatch.setattr(
+        restore.lease_preview, "download_snapshot_and_print_lease_preview", download := Mock()
+    )
+    account, arguments = (
+        make_account(),
+        build_parser().parse_args(shlex.split("restore s3://imports/monday.db")),
+    )
+    with pytest.raises(CommandError, match=r"does not allow RestoreFrom=s3://imports/monday\.db"):
+        restore.run(account, "orders", arguments)
+    download.assert_not_called()
+
+
+def test_status_checks_the_revision_of_the_stacks_own_role() -> None:
+    account = make_account(revision="1")
+    assert find_outdated_role_problem(account, make_stack(ORDERS, ORDERS_ROLE)) == roles.OUTDATED_ROLE_PROBLEM
+    assert find_outdated_role_problem(account, make_stack(DEFAULT, DEFAULT_ROLE)) is None
