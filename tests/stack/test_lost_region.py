@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
 from playground.host.tools import find_etcd
@@ -15,12 +16,13 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.client_certificates import read_credentials, try_credentials_on_each_member
+from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_client, create_role
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
 PAGE = read_command_blocks("docs/guides/snapshots.md")
 ((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]
-(BUCKET_POLICY_COMMANDS,) = PAGE["A bucket in another account"]
+(BUCKET_POLICY_COMMANDS,) = PAGE["Restrict who can read the copies"]
 (RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
 
 
@@ -57,12 +59,24 @@ def simulate_region_loss(world: World) -> None:
     dns.change_resource_record_sets(HostedZoneId=zone, ChangeBatch={"Changes": changes})
 
 
+def assert_other_readers_are_denied(playground: Playground) -> None:
+    """Assert that a role which may read all of S3 can list the copies, but read neither a snapshot nor the CA's key."""
+    create_role(playground, "auditor", ADMINISTRATOR_POLICY)
+    s3 = create_client(playground, "s3", "auditor")
+    keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket="my-copies")["Contents"]]
+    assert {Path(key).suffix for key in keys} == {".db", ".json"}
+    for key in keys:
+        with pytest.raises(ClientError, match="explicit deny in a resource-based policy"):
+            s3.get_object(Bucket="my-copies", Key=key)
+
+
 def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_another_region(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     lost = new_world(playground, "far")
     desk = DocShell(lost, tmp_path / "desk")
     substitutions = {"123456789012": playground.client("sts").get_caller_identity()["Account"]}
+    substitutions |= {"role/on-call": "role/far-on-call", "role/etcd*": "role/far*"}
     desk.run_commands(
         ["export AWS_ACCESS_KEY_ID=222222222222", *CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
         substitutions,
@@ -77,10 +91,12 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     assert "The newest copy of a snapshot in another region or account is 0" in desk.run_commands(
         ["etcd-resize status"]
     )
+    assert_other_readers_are_denied(playground)
     simulate_region_loss(lost)
 
     restored = new_world(playground.with_region("eu-west-1"), "far")
-    desk.run_commands(RESTORE_COMMANDS)
+    create_role(playground, "far-on-call", ADMINISTRATOR_POLICY)
+    desk.run_commands(["export AWS_SESSION_TOKEN=role/far-on-call", *RESTORE_COMMANDS])
     assert len({world.playground.get_physical_ids("far")["ProviderRole"] for world in (lost, restored)}) == 2
     assert client.run_etcdctl(restored, "get", "k", "--print-value-only") == "before\n"
     client.run_etcdctl(restored, "put", "k", "after")
