@@ -18,7 +18,9 @@ The following special cases cannot be separated. Each is a branch of code that c
 - Release 0.6 and earlier: ``access.client_certificates`` treats the state of authentication as unknown.
 - Release 0.8 and earlier: ``cloud.dns_records`` deletes records in a separate change, which the old operators' policy
   denies. ``diagnosis.checks.members`` detects an outdated ``EtcdVersion`` itself. ``diagnosis.checks.ownership`` and
-  ``subcommands.restore`` recognize a stack that has disowned its cluster.
+  ``subcommands.restore`` recognize a stack that has disowned its cluster. ``cloud.report_parser``,
+  ``diagnosis.checks.divergence``, ``diagnosis.checks.quorum`` and ``subcommands.stack_changes`` handle a split brain
+  that the old functions do not examine. ``deployment.parameters`` removes punctuation from ``EtcdOptions``.
 - All releases: ``manual`` accepts the paths of pages that have moved.
 - Any release that lacks a feature: ``cloud.stacks``, ``deployment.terraform`` and ``diagnosis.prefixes`` ask the user
   to deploy the current release first.

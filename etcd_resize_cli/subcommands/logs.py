@@ -17,7 +17,7 @@ FUNCTION_DESCRIPTIONS = {
     "proxy": "calls the members, in the VPC",
     "health": "checks the cluster every minute",
     "maintenance": "takes snapshots, and defragments",
-    "check": "restores the newest snapshot every day",
+    "check": "verifies the newest snapshot every day",
     "network": "sets up names, addresses and the S3 endpoint",
 }
 """The purpose of each Lambda function of a stack, by its name in the manual."""

@@ -63,6 +63,12 @@ Release 0.8 and earlier:
   delete the DNS records.
 - ``model.records`` lists a member in ``dns_names`` only once the template does. The update from this release therefore
   withdraws no address, which its function could not publish again in a rollback.
+- ``model.records`` stores a snapshot's hash, which this release requires, in a form that it never compares.
+- ``model.restart_lock`` keeps the only field that this release reads. ``planning.restarts`` restarts no serving member
+  during an update, because this release removes members without the lock.
+- ``model.report`` distinguishes members that agree from members that were not compared.
+- ``resources.settings.preflight`` accepts an update that changes no member during a split brain, because the stack
+  needs that update before it can save the members' data.
 - ``engine.new_members`` completes stored settings that lack the name and the architecture of the image.
 
 All releases:
