@@ -101,10 +101,10 @@ class RepairWorkflow:
         health = operations.fetch_health_report()
         if is_recovering := _needs_recovery(health):
             # The data of another cluster can have the highest revision. It has been saved.
-            give_up = {
-                *self._give_up,
-                *(entry.member for entry in health.divergences or () if entry.snapshot),
-            }
+            split = (
+                entry.member for entry in health.divergences or () if entry.kind == "split" and entry.snapshot
+            )
+            give_up = {*self._give_up, *split}
             recovery = Recovery(operations, leases=self._leases, give_up=give_up, abandon=self._abandon)
             recovery.replace_lost_members(
                 recovery.recover_quorum(health)

@@ -44,6 +44,13 @@ def check_choice_of_data(situation: Situation) -> Iterator[Finding]:
         yield Finding("split", text, "", (restores[newest_first[0]],), severity, names)
         return
     remedy = f"choose one side, and lose the writes that only the others have ({SPLIT_HELP})"
+    silent = [
+        member
+        for member in assessment.members
+        if not (member.divergence or member.is_responding or member.condition == Condition.LOST)
+    ]
+    if silent and not assessment.report.has_quorum:
+        remedy = f"first start {join_names(silent)}, whose data is not saved. Then {remedy}"
     yield Finding("split", text, remedy, (), severity, names)
     # The last snapshot of a restore has the highest revision, which need not be that of the working cluster.
     first_steps = (SNAPSHOT,) if assessment.report.has_quorum else ()

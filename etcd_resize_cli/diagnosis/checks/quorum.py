@@ -71,7 +71,7 @@ def is_split_without_majority(situation: Situation) -> bool:
     """
     report = situation.report
     is_unattributed = report.divergences is None and bool(report.select_problems("split"))
-    return not report.has_quorum and (is_unattributed or situation.assessment.needs_choice_of_data)
+    return not report.has_quorum and (is_unattributed or situation.assessment.has_split_majority)
 
 
 def _suggest_remedy_for_silence(voters: Collection[AssessedMember]) -> str:

@@ -26,6 +26,7 @@ from etcd_resize_cli.diagnosis.summary import format_health_headline
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.simulated_recovery import Database, Host, SimulatedOperations, SimulatedStack
 from tests.support.fakes.situations import parse_situation
 
@@ -58,6 +59,9 @@ class DivergingStack(SimulatedStack):
         host = self.find_host(number)
         assert host
         return host
+
+    def get_instance(self, number: int) -> str:
+        return get_entry_instance(self.member_entries[number - 1])
 
     def add_lone_write(self, number: int, cluster_id: int) -> None:
         """Give a member five more revisions than the others, as a member of this cluster."""
@@ -198,7 +202,7 @@ def test_healing_leaves_a_split_member_alone_even_after_it_has_gone_silent() -> 
     world = DivergingStack()
     world.restore_by_hand(1)
     world.run_health_checks(1)
-    instance = world.state.members[0].instance
+    instance = world.get_instance(1)
     world.set_power(instance, is_powered=False)
 
     assert "etcd-1 may have writes that the cluster lacks" in world.run_health_checks(7)
@@ -283,13 +287,35 @@ def test_members_that_were_all_restored_together_keep_their_data(size: int) -> N
 def test_dead_member_is_started_again_after_the_split_one_is_saved() -> None:
     world = DivergingStack()
     world.restore_by_hand(1)
-    world.set_power(world.state.members[1].instance, is_powered=False)
+    world.set_power(world.get_instance(2), is_powered=False)
 
     assert world.follow_advice()[0] == "repair"
 
     assert world.list_saved_members() == ["etcd-1"]
     assert not world.state.recovery.number
     assert not world.has_lone_write()
+
+
+def test_forced_member_that_is_down_is_started_before_any_data_is_chosen() -> None:
+    world = DivergingStack()
+    world.force_first_member()
+    world.follow_advice()
+    world.set_power(world.get_instance(1), is_powered=False)
+
+    assert world.follow_advice() == ["repair"]
+
+    assert world.observe().report.has_quorum
+    assert not world.state.recovery.number
+
+
+def test_choice_names_the_silent_member_whose_data_is_not_saved() -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1, 2)
+    world.set_power(world.get_instance(3), is_powered=False)
+
+    world.follow_advice()
+
+    assert "first start etcd-3, whose data is not saved" in world.format_status()
 
 
 def test_failed_upload_keeps_the_stopped_member_protected() -> None:

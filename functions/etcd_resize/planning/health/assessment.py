@@ -146,17 +146,18 @@ class Assessment:
         return [member for member in self.members if member.divergence and not member.divergence.snapshot]
 
     @property
+    def has_split_majority(self) -> bool:
+        """Return whether so many voters have split off that the others can never form a quorum again."""
+        others = [
+            voter for voter in self.voters if not (voter.divergence and voter.divergence.kind == "split")
+        ]
+        return len(others) < min(len(self.voters), compute_quorum_size(len(self.voters)))
+
+    @property
     def needs_choice_of_data(self) -> bool:
         """Return whether members have diverged, and no majority settles whose data is right."""
         divergences = self.report.divergences or ()
-        if any(divergence.is_contested for divergence in divergences):
-            return True
-        others = [voter for voter in self.voters if not voter.divergence]
-        return (
-            bool(divergences)
-            and not self.report.has_quorum
-            and len(others) < compute_quorum_size(len(self.voters))
-        )
+        return self.has_split_majority or any(divergence.is_contested for divergence in divergences)
 
     def find_member(self, name: str) -> AssessedMember | None:
         """Return the member that a user means by this name.
