@@ -84,7 +84,6 @@ class DivergingStack(SimulatedStack):
 
     def synchronize(self) -> None:
         super().synchronize()
-        self.etcd.revision = max((host.database.revision for host in self.list_serving_hosts()), default=0)
         self.etcd.split = {
             host.machine.identity.address: (host.database.cluster_id, host.database.revision)
             for host in self.hosts.values()

@@ -209,6 +209,7 @@ class SimulatedStack(FakeStack):
             newest = max((host.database for host in serving), key=lambda database: database.revision)
             for host in serving:
                 host.database, host.machine.revision = newest, newest.revision
+            self.etcd.revision = newest.revision
         for cluster_id, voters in self.former_clusters.items():
             running = [
                 host
