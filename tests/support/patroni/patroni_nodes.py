@@ -12,6 +12,7 @@ import ssl
 import sys
 import threading
 import time
+import traceback
 from functools import cache, lru_cache
 from pathlib import Path
 from types import SimpleNamespace
@@ -260,4 +261,8 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except Exception:  # noqa: BLE001 - The nodes that have started would keep this process alive.
+        traceback.print_exc()
+        os._exit(1)
