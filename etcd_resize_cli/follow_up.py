@@ -53,6 +53,9 @@ def add_global_options(text: str, arguments: Namespace, subcommands: Collection[
 
 
 def _flatten(values: Iterable[object]) -> Iterator[str]:
-    """Yield each parsed argument as text, including the items of lists."""
+    """Yield each parsed argument as the user has typed it, including the items of lists."""
     for value in values:
-        yield from _flatten(value) if isinstance(value, list | tuple) else [str(value)]
+        if isinstance(value, list):
+            yield from _flatten(value)
+        else:
+            yield "=".join(value) if isinstance(value, tuple) else str(value)

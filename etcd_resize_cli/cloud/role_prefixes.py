@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
+from etcd_resize.model.text import describe_refused_character
+
 MAX_PREFIX_LENGTH = 20
 """CloudFormation keeps about 25 characters of a stack's name in the names that it generates for roles and buckets."""
 PREFIX_PATTERN = re.compile(r"[a-z][a-z0-9-]*")
@@ -28,10 +30,11 @@ SECRET_ARN_PATTERN = re.compile(r"arn:(?:[^:]*:){4}secret:(?P<name>.+?)(?:-\w{6}
 def find_prefix_error(prefix: str, other_prefixes: Iterable[str] = ()) -> str:
     """Return why a service role cannot have this prefix, or an empty string if it can."""
     if not PREFIX_PATTERN.fullmatch(prefix):
+        character = describe_refused_character(prefix, PREFIX_PATTERN.pattern)
         return (
             f"the prefix {prefix!r} must begin with a lowercase letter, and have only lowercase letters, digits and"
             " hyphens, like orders"
-        )
+        ) + (f", but it has {character}" if character else "")
     if len(prefix) > MAX_PREFIX_LENGTH:
         return (
             f"the prefix {prefix} has more than {MAX_PREFIX_LENGTH} characters, so CloudFormation could cut it off in"

@@ -55,7 +55,7 @@ def check_characters(values: Mapping[str, str], declarations: Mapping[str, Mappi
         declaration = declarations.get(name, {})
         pattern = declaration.get("AllowedPattern")
         # The pattern of a list applies to each of its items.
-        text = value.replace(",", "") if declaration.get("Type") == "CommaDelimitedList" else value
+        text = value.replace(",", "") if _is_list_type(declaration.get("Type", "")) else value
         if pattern and (character := describe_refused_character(text, pattern)):
             rule = declaration.get("ConstraintDescription", f"must match {pattern}")
             problems.append(f"{name} has {character}, which is not allowed: it {rule}")
@@ -73,11 +73,15 @@ def describe_unknown_name(name: str, names: Iterable[str]) -> str:
     return f"there is no parameter {name}{cause}{suggestion}"
 
 
+def _is_list_type(parameter_type: str) -> bool:
+    return parameter_type.startswith(("List<", "CommaDelimitedList"))
+
+
 def _normalize_value(name: str, value: str, parameter_type: str) -> str:
     """Strip quotes and whitespace from a value, and separate the items of a list parameter with commas."""
     value = value.strip().strip(QUOTE_CHARACTERS).strip()
     if name == "EtcdOptions":  # The functions of release 0.8 would pass the punctuation on to etcd.
         return remove_option_punctuation(value)
-    if not parameter_type.startswith(("List<", "CommaDelimitedList")):
+    if not _is_list_type(parameter_type):
         return value
     return ",".join(part.strip(QUOTE_CHARACTERS) for part in re.split(r"[\s,;]+", value) if part)

@@ -5,7 +5,6 @@ An account can have a default role for all stacks, and roles for the stacks whos
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.model.text import format_command
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -153,7 +153,7 @@ def _require_within_reach(role: ServiceRole, values: Mapping[str, str]) -> None:
     for _, role_parameter, entry in unreachable:
         entries.setdefault(role_parameter, [*role.named_resources.get(role_parameter, ())]).append(entry)
     assignments = [f"{name}={','.join(dict.fromkeys(items))}" for name, items in entries.items()]
-    command = f"{ROLE_COMMAND} {shlex.join(['--prefix', role.prefix, *assignments])}"
+    command = f"{ROLE_COMMAND} {format_command('--prefix', role.prefix, *assignments)}"
     denied = ", ".join(f"{name}={values[name]}" for name, _, _ in unreachable)
     raise CommandError(
         f"the service role {role.name} does not allow {denied}. Ask an administrator to run this first:\n  {command}",

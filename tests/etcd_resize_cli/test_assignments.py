@@ -124,7 +124,7 @@ def test_refusal_of_a_parameter_names_the_character(
     assert cause in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("template", ["template.yaml", "role.yaml"])
+@pytest.mark.parametrize("template", ["template.yaml", "role.yaml", "prefix-role.yaml"])
 def test_no_character_of_a_valid_value_is_refused(template: str) -> None:
     declarations = release_files.load_template(template)["Parameters"]
     checked = {
@@ -146,6 +146,13 @@ def test_no_character_of_a_valid_value_is_refused(template: str) -> None:
     check()
     with pytest.raises(CommandError, match="U\\+00E9"):
         parameters.check_characters(dict.fromkeys(checked, "é"), declarations)
+
+
+def test_pattern_of_a_list_applies_to_each_item() -> None:
+    declarations = release_files.load_template("prefix-role.yaml")["Parameters"]
+    parameters.check_characters({"Buckets": "first,second"}, declarations)
+    with pytest.raises(CommandError, match=r"Buckets has the character '\*'"):
+        parameters.check_characters({"Buckets": "first,second/*"}, declarations)
 
 
 @pytest.mark.parametrize(

@@ -70,6 +70,12 @@ def test_argument_of_the_user_stays_as_it_is(text: str) -> None:
     assert completed == f"cannot use {text}: run etcd-resize {OPTIONS} logs"
 
 
+def test_tag_that_names_a_command_does_not_keep_the_advice_from_being_completed() -> None:
+    arguments = build_parser().parse_args(["deploy", "--stack", "prod", "--tag", "Tool=etcd-resize deploy"])
+    completed = add_global_options("run etcd-resize deploy", arguments, ["deploy"])
+    assert completed == "run etcd-resize --stack prod deploy"
+
+
 def test_another_stack_that_a_message_names_takes_precedence() -> None:
     advice = add_global_options("etcd-resize restore s3://a/b --stack prod-2", ARGUMENTS, ["restore"])
     arguments = build_parser().parse_args(advice.replace("'on call\\1'", "p").split()[1:])

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
 
@@ -66,7 +67,7 @@ def _refuse_if_not_restartable(assessment: Assessment, names: Sequence[str]) -> 
         member = assessment.find_member(name)
         if assessment.report.has_quorum and (member is None or member.role == Role.ABSENT):
             # A removed member's data could form a second cluster.
-            command = f"replace {name}" if member and member.is_wanted else "status"
+            command = format_command("replace", name) if member and member.is_wanted else "status"
             return RestartRefusal(f"{name}: no longer a member of the cluster. Run etcd-resize {command}")
         if member is None or (member.instance and member.instance.is_terminated):
             return RestartRefusal(f"{name} has no instance: {CHECK_STATUS_REMEDY}")
