@@ -160,7 +160,9 @@ def recreate_resources(
     role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
     stack_ids = sorted({resource.stack_id for resource in missing}, key=lambda stack_id: stack_id != stack.id)
     updaters = {
-        stack_id: _TemplateUpdater(account, get_stack(account, stack_id), console, role)
+        stack_id: _TemplateUpdater(
+            account, get_stack(account, stack_id), console, role, get_role_prefix(stack)
+        )
         for stack_id in stack_ids
     }
     for stack_id, updater in updaters.items():
@@ -176,8 +178,12 @@ def recreate_resources(
 class _TemplateUpdater:
     """An updater that swaps the template of one stack to remove resources and to add them back."""
 
-    def __init__(self, account: Account, stack: Stack, console: Console, options: Mapping[str, str]) -> None:
+    def __init__(
+        self, account: Account, stack: Stack, console: Console, options: Mapping[str, str], role_prefix: str
+    ) -> None:
         self._account, self._stack, self._console, self._options = account, stack, console, options
+        self._role_prefix = role_prefix
+        """The prefix of the root stack's service role, which selects the upload bucket. A nested stack lacks it."""
         self._client = account.client("cloudformation")
 
     def _echo(self, text: str) -> None:
@@ -249,7 +255,7 @@ class _TemplateUpdater:
         return body if isinstance(body, str) else json.dumps(body)
 
     def _upload_template(self, template: str) -> str:
-        return uploads.upload_template(self._account, template, self._echo, get_role_prefix(self._stack))
+        return uploads.upload_template(self._account, template, self._echo, self._role_prefix)
 
     def _iter_literal_values_for_references(
         self, missing: Collection[StackResource]

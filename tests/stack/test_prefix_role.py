@@ -133,10 +133,12 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
         [*CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
         {**bucket, "123456789012": "000000000000", "role/etcd*": f"role/{PREFIX}*"},
     )
+    # The shell's samconfig.toml names a template whose code is already in another bucket.
+    unpackaged = (
+        f"--template-file {playground.directory}/build/template.yaml --config-file $PWD/samconfig.toml"
+    )
     administrator.deploy(
-        [
-            f"{SAM_COMMAND} SnapshotCopyBucket=kept-copies --template-file {playground.directory}/build/template.yaml"
-        ],
+        [f"{SAM_COMMAND} SnapshotCopyBucket=kept-copies {unpackaged}"],
         {"orders-test": lost.stack, "--prefix orders)": f"--prefix {PREFIX})"},
     )
     assert_stack_has_its_own_role_and_uploads(lost)
