@@ -257,10 +257,10 @@ Parameters:
   ExistingTlsBucketKey:
     Type: String
     Default: ''
-    AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.'()/-]{1,256})?
+    AllowedPattern: ([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?
     ConstraintDescription: >-
       must be an object in a bucket without s3://, like my-bucket/etcd/authority.json, whose key has only ASCII letters,
-      digits and any of ! _ . ' ( ) / -
+      digits and any of ! _ . * ' ( ) / -
     Description: >-
       The S3 object that holds your certificate authority, such as that of an existing cluster, written as bucket/key. The object
       must be JSON with the two fields certificate and key, both in PEM format. If this is empty, the stack creates a CA.
@@ -278,10 +278,10 @@ Parameters:
   BaseUserData:
     Type: String
     Default: ''
-    AllowedPattern: '[A-Za-z0-9+/=\s]*|s3://[a-z0-9][a-z0-9.-]{2,62}/[!-)+->@-~]{1,512}'
+    AllowedPattern: '[A-Za-z0-9+/=\s]*|s3://[a-z0-9][a-z0-9.-]{2,62}/[!-~]{1,512}'
     ConstraintDescription: >-
       must be your document in base64, as base64 -w0 user-data.yaml prints it, or an object in a bucket, like
-      s3://my-bucket/user-data.yaml, whose key is ASCII without spaces and without the wildcards * and ?
+      s3://my-bucket/user-data.yaml, whose key is ASCII without spaces
     Description: >-
       Your own UserData for the instances, in base64. The stack combines it with the UserData that installs etcd. If the
       value would have more than 4,096 characters, upload the file to a bucket, and set its address instead, like
@@ -445,10 +445,10 @@ Parameters:
   RestoreFrom:
     Type: String
     Default: ''
-    AllowedPattern: (s3://[a-z0-9][a-z0-9.-]{2,62}/[!-)+->@-~]{1,512}|off)?
+    AllowedPattern: (s3://[a-z0-9][a-z0-9.-]{2,62}/[!-~]{1,512}|off)?
     ConstraintDescription: >-
       must be a snapshot in a bucket, and not a URL with https, like s3://my-bucket/etcd/snapshots/monday.db, or off. Its key
-      must be ASCII without spaces and without the wildcards * and ?, so copy any other snapshot to such a key
+      must be ASCII without spaces, so copy any other snapshot to such a key
     Description: >-
       The snapshot from which a new cluster starts, like s3://bucket/key. It can be from an earlier stack. This applies only
       when the stack is created. If an earlier stack of the same name has failed to restore its snapshot, an empty value is
@@ -830,21 +830,28 @@ Resources:
                   - !Sub ${Snapshots.Arn}/*/client/* # To check whether the client certificate needs renewal, and whether a caller can read it.
                   - !Sub ${Snapshots.Arn}/*/restore/* # The data from which a cluster is recovered.
                   - !Sub ${Snapshots.Arn}/*/snapshots/* # A repair compares the snapshots with the members' data.
-                  - !If # Files that the user has uploaded.
+                  # The user names the following objects. IAM takes ${*}, ${?} and ${$} for the plain characters.
+                  - !If # The certificate authority that ExistingTlsBucketKey names, in any bucket.
                     - AdoptsAuthority
-                    - !Sub arn:${AWS::Partition}:s3:::${ExistingTlsBucketKey}
+                    - !Sub
+                      - arn:${AWS::Partition}:s3:::${Authority}
+                      - {Authority: !Join ['${*}', !Split ['*', !Ref ExistingTlsBucketKey]]}
                     - !Ref AWS::NoValue
                   - !If # The snapshot that RestoreFrom names, in any bucket.
                     - Restores
                     - !Sub
                       - arn:${AWS::Partition}:s3:::${Snapshot}
-                      - {Snapshot: !Select [1, !Split ['s3://', !Ref RestoreFrom]]}
+                      - Snapshot: !Join
+                          - '${?}'
+                          - !Split ['?', !Join ['${*}', !Split ['*', !Join ['${$}', !Split ['$', !Select [1, !Split ['s3://', !Ref RestoreFrom]]]]]]]
                     - !Ref AWS::NoValue
                   - !If # The object that BaseUserData names, in any bucket.
                     - UserDataIsInBucket
                     - !Sub
                       - arn:${AWS::Partition}:s3:::${UserData}
-                      - {UserData: !Select [1, !Split ['s3://', !Ref BaseUserData]]}
+                      - UserData: !Join
+                          - '${?}'
+                          - !Split ['?', !Join ['${*}', !Split ['*', !Join ['${$}', !Split ['$', !Select [1, !Split ['s3://', !Ref BaseUserData]]]]]]]
                     - !Ref AWS::NoValue
               - Effect: Allow
                 Action: s3:PutObject

@@ -11,9 +11,11 @@ token ``role/NAME`` stands for a user who has assumed the role NAME. All other c
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any
 
 from playground.server import parts
@@ -77,6 +79,20 @@ def install_bucket_policies() -> None:
     """Skip ministack's check of a foreign bucket's policy for a role, which it would mistake for the root user."""
     allows = parts.s3._foreign_bucket_allows
     parts.s3._foreign_bucket_allows = lambda *arguments: is_authorized_role.get() or allows(*arguments)
+
+
+def install_character_escapes() -> None:
+    """Make ``${*}``, ``${?}`` and ``${$}`` in a policy match the plain characters, which ministack does not support."""
+
+    @cache
+    def compile_pattern(pattern: str, ignore_case: bool) -> re.Pattern[str]:  # noqa: FBT001 - as in ministack
+        tokens = re.findall(r"\$\{([*?$])\}|(.)", pattern, re.DOTALL)
+        regex = "".join(
+            {"*": ".*", "?": "."}.get(plain, re.escape(escaped or plain)) for escaped, plain in tokens
+        )
+        return re.compile(f"^{regex}$", re.IGNORECASE if ignore_case else 0)
+
+    parts.iam_evaluator._fnmatch_compile = compile_pattern
 
 
 def _set_boundary(name: str, properties: Record) -> None:

@@ -113,6 +113,7 @@ def install_engine(engine: Engine) -> None:
     service_roles.install_service_roles()
     authorization.install_permissions_boundaries()
     authorization.install_bucket_policies()
+    authorization.install_character_escapes()
     _install_long_polling_and_authorization()
 
 

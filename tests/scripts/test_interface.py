@@ -31,15 +31,8 @@ CHANGED_PATTERNS = {
     if (pattern := parameter.get("AllowedPattern")) not in {None, PARAMETERS[name].get("AllowedPattern")}
 }
 """The most recent earlier AllowedPattern of each parameter whose pattern has changed since a release."""
-NARROWED_PARAMETERS = {
-    "EtcdImage": "0:@sha256:…",
-    "SnapshotRate": "cron(00)",
-    "RestoreFrom": "s3://bucket/*",
-    "BaseUserData": "s3://bucket/*",
-    "ExistingTlsBucketKey": "bucket/*",
-}
-"""The parameters that accept fewer values than before. Each has an example that AWS refused anyway, or that was a
-wildcard in a policy."""
+NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
+"""The parameters that accept fewer values than before, each with an example that AWS refused anyway."""
 
 
 @pytest.mark.parametrize(
