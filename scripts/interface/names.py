@@ -150,7 +150,8 @@ def _extract_metric_health_and_s3_data_entries(files: FileContents) -> Interface
     source = "\n".join(modules.values())
     records = _find_class_bodies(source)
     lines = [f"metric functions {name}" for name in _find_in_files(r'\bMetric\(\s*"(\w+)"', modules)]
-    lines += [f"object bucket {name}" for name in _find_in_files(r'\bf"\{\w+\}/(\w+(?:/|\.json))', modules)]
+    object_pattern = r'(?:\bf"\{\w+\}/|_OBJECT_NAME = ")(\w+(?:/|\.json))'
+    lines += [f"object bucket {name}" for name in _find_in_files(object_pattern, modules)]
     for path, text in modules.items():
         # Up to release 0.7, the report is a dictionary. In later releases, its keys are the fields of dataclasses.
         if "\nclass ReportedMember" in text:
