@@ -29,7 +29,12 @@ from scripts.aws_trial.assumptions import (
     render_report,
     select_playground_assumptions,
 )
-from scripts.aws_trial.resources import CLIENT_STACK_NAME, INSTANCE_STACK_NAME, PROBES_NAME
+from scripts.aws_trial.resources import (
+    CLIENT_STACK_NAME,
+    INSTANCE_STACK_NAME,
+    OTHER_VPC_STACK_NAME,
+    PROBES_NAME,
+)
 from scripts.aws_trial.trial import Trial
 
 VPC_CIDR = "10.0.0.0/20"
@@ -48,6 +53,7 @@ The trial creates these resources in the account {account}, in {region}:
 - the stack {client}: a function that writes to the cluster
 - the stack {probes}: a function with a role, and briefly an SSM parameter and three secrets
 - the stack {instance}: an instance that is terminated at once
+- the stack {other_vpc}: an empty VPC
 - a bucket for sam's uploads, and one in another region
 - the bucket to which etcd-resize uploads releases. An existing one stays, and keeps the uploaded files
 
@@ -96,7 +102,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             has_dns = bool(playground.in_vpc_prefix)
             if not has_dns:
                 console.print("The trial does not check the DNS names, because only root can open port 53.")
-            assumptions = select_playground_assumptions(has_dns=has_dns)
+            if has_sandbox := os.geteuid() == 0:
+                (playground.control_dir / "lambda-sandbox").touch()
+            assumptions = select_playground_assumptions(has_dns=has_dns, has_sandbox=has_sandbox)
             return _run_trial_and_write_report(
                 console, options.result, f"{playground.network}.128.0/20", assumptions, is_real_aws=False
             )
@@ -141,6 +149,7 @@ def _run_trial_and_write_report(
         "hours": MAX_DURATION_HOURS,
         "probes": PROBES_NAME,
         "instance": INSTANCE_STACK_NAME,
+        "other_vpc": OTHER_VPC_STACK_NAME,
         "instance_type": trial.layout.instance_type,
         "peak_size": trial.layout.peak_size,
     }

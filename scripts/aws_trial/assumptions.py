@@ -49,6 +49,7 @@ class Probe(StrEnum):
 
     THREE_MEMBERS = "a cluster of three members"
     OTHER_REGION = "the copy of a snapshot to another region"
+    OTHER_VPC = "the association of another VPC"
     QUOTA = "the probes of the vCPU quota"
     SECRETS = "the probes of Secrets Manager"
     PROBE_STACK = "the probes of Lambda and SSM"
@@ -129,6 +130,14 @@ class TrialObservations:
     """The vCPUs and the memory in MiB of each instance type that the command suggests for a low quota."""
     stack_name_tags: list[str] = field(default_factory=list)
     """For each member, the tag ``aws:cloudformation:stack-name`` of its instance, or an empty string."""
+    stack_ids_by_instance: dict[str, str] = field(default_factory=dict)
+    """The tag ``aws:cloudformation:stack-id`` of each member's instance, or an empty string, by instance ID."""
+    keeps_zone_association: bool | None = None
+    """Whether a VPC that was associated with the hosted zone by hand was still associated after an update."""
+    sandbox: tuple[str, bool] | None = None
+    """Lambda's response to ``fallocate``, and whether a function has shared memory."""
+    validation_reasons: list[str] | None = None
+    """The reasons that DescribeEvents gave for a change set with the name of an existing bucket."""
     template_metadata: Mapping[str, object] | None = None
     """The section ``Metadata.EtcdResize`` of the processed template. It is empty if AWS has dropped it."""
     check_memory_mb: int | None = None
@@ -483,6 +492,62 @@ def _check_instances_tagged_with_nested_stack_name(facts: TrialObservations) -> 
     return (held, ", ".join(tag or "no tag" for tag in tags)) if tags else None
 
 
+def _check_instances_tagged_with_nested_stack_id(facts: TrialObservations) -> CheckResult | None:
+    if not facts.stack_ids_by_instance:
+        return None
+    creators = {event.physical_id: event.stack for event in facts.events}
+    tags = facts.stack_ids_by_instance
+    wrong = [
+        f"{instance}: {tag or 'no tag'}" for instance, tag in tags.items() if tag != creators.get(instance)
+    ]
+    return _check_list_is_empty(wrong, f"all {len(tags)} are")
+
+
+def _check_zone_association_survives(facts: TrialObservations) -> CheckResult | None:
+    if facts.keeps_zone_association is None:
+        return None
+    return (
+        facts.keeps_zone_association,
+        f"the association {'stayed' if facts.keeps_zone_association else 'is gone'}",
+    )
+
+
+def _check_sandbox_matches_playground(facts: TrialObservations) -> CheckResult | None:
+    if facts.sandbox is None:
+        return None
+    fallocate, has_shared_memory = facts.sandbox
+    details = f"fallocate: {fallocate}; shared memory: {'yes' if has_shared_memory else 'no'}"
+    return fallocate == "EPERM" and not has_shared_memory, details
+
+
+def _check_validation_reason_readable(facts: TrialObservations) -> CheckResult | None:
+    reasons = facts.validation_reasons
+    return None if reasons is None else (bool(reasons), "; ".join(reasons) or "it gave no reason")
+
+
+def _check_build_guard_not_created(facts: TrialObservations) -> CheckResult | None:
+    """Check that the layer's condition survives the SAM transform, which appends a checksum to its logical ID."""
+    layers = {
+        event.logical_id for event in facts.events if event.resource_type == "AWS::Lambda::LayerVersion"
+    }
+    guards = sorted(layer for layer in layers if layer.startswith("BuildGuard"))
+    return _check_list_is_empty(guards, f"it created {len(layers)} other layers") if layers else None
+
+
+def _check_settings_wait_for_proxy(facts: TrialObservations) -> CheckResult | None:
+    times = {(event.logical_id, event.status): event.at for event in reversed(facts.events)}
+    proxy_ready_at, settings_begun_at = (
+        times.get(("Inside", "CREATE_COMPLETE")),
+        times.get(("Settings", "CREATE_IN_PROGRESS")),
+    )
+    if proxy_ready_at is None or settings_begun_at is None:
+        return None
+    return (
+        settings_begun_at >= proxy_ready_at,
+        f"`Settings` began {settings_begun_at - proxy_ready_at:.0f} s later",
+    )
+
+
 def _check_processed_template_keeps_metadata(facts: TrialObservations) -> CheckResult | None:
     if facts.template_metadata is None:
         return None
@@ -665,6 +730,12 @@ ASSUMPTIONS: Assumptions = {
     "The instance types suggested for a low quota have one vCPU": _check_small_instance_types_have_one_vcpu,
     "The instance types suggested for a low quota have 2 GiB of memory": _check_small_instance_types_have_2_gib,
     "A member's instance is tagged with the name of its nested stack": _check_instances_tagged_with_nested_stack_name,
+    "A member's instance is tagged with the ID of its nested stack": _check_instances_tagged_with_nested_stack_id,
+    "An update keeps a VPC that was associated with the hosted zone by hand": _check_zone_association_survives,
+    "DescribeEvents gives the reason why a change set has failed its validation": _check_validation_reason_readable,
+    "CloudFormation does not create the layer `BuildGuard`": _check_build_guard_not_created,
+    "CloudFormation creates `Settings` only after the proxy function is complete": _check_settings_wait_for_proxy,
+    "Lambda forbids `fallocate` and has no `/dev/shm`, as the tests assume": _check_sandbox_matches_playground,
     f"The snapshot check passes in Lambda with {NEW_CHECK_MEMORY_MB} MB": _check_snapshot_check_passes,
     "A permissions boundary also limits presigned requests": _check_boundary_limits_presigned_uploads,
     "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": (
@@ -717,6 +788,7 @@ ASSUMPTIONS: Assumptions = {
 CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckResult | None]]] = {
     Probe.THREE_MEMBERS: [_check_parallel_stack_deletion],
     Probe.OTHER_REGION: [_check_cross_region_copy],
+    Probe.OTHER_VPC: [_check_zone_association_survives],
     Probe.QUOTA: [_check_quota_and_image_size, _check_members_count_towards_vcpu_quota],
     Probe.SECRETS: [
         _check_empty_secret_unreadable_but_writable,
@@ -727,6 +799,8 @@ CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckRe
         _check_boundary_limits_presigned_uploads,
         _check_metric_filter_matches_lambda_timeout,
         _check_memory_refusal,
+        _check_sandbox_matches_playground,
+        _check_validation_reason_readable,
         _check_deleted_ssm_parameter_refusal,
         _check_deleted_ssm_parameter_keeps_resolved_value,
         _check_only_deleted_ssm_parameter_is_invalid,
@@ -760,18 +834,22 @@ def evaluate_assumptions(facts: TrialObservations, assumptions: Assumptions) -> 
     }
 
 
-def select_playground_assumptions(*, has_dns: bool) -> Assumptions:
+def select_playground_assumptions(*, has_dns: bool, has_sandbox: bool = True) -> Assumptions:
     """Return the assumptions that the playground can check.
 
-    Its functions start at a different speed, and its credentials do not expire. It applies no metric filters, and does
-    not report the memory of instance types. It resolves DNS names only if it runs as root.
+    Its functions start at a different speed, and its credentials do not expire. It applies no metric filters,
+    validates no change set in advance, and does not report the memory of instance types. It resolves DNS names and
+    has Lambda's sandbox only if it runs as root.
     """
     excluded = {
         _check_cold_start_time,
         _check_stack_change_fails_after_credentials_expire,
         _check_metric_filter_matches_lambda_timeout,
         _check_small_instance_types_have_2_gib,
+        _check_validation_reason_readable,
     }
+    if not has_sandbox:
+        excluded.add(_check_sandbox_matches_playground)
     if not has_dns:
         excluded.add(_check_dns_names_still_work)
     return {sentence: check for sentence, check in ASSUMPTIONS.items() if check not in excluded}

@@ -20,6 +20,7 @@ from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_cod
 from etcd_resize.aws.queries import build_change_batch, list_domain_records
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.denials import HEAD_DENIED_CODE, SERVICE_CONTROL_POLICY_MESSAGE
+from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 
 ACCEPTED = "accepted"
 PARAMETER_VALUE = "a probe of the trial"
@@ -182,6 +183,34 @@ def probe_presigned_upload_statuses(lambda_: Any, function: str, bucket: str) ->
         return str(response.get("status", response))
 
     return upload("probes/inside"), upload("probes/outside")
+
+
+def probe_lambda_sandbox(lambda_: Any, function: str) -> tuple[str, bool]:
+    """Return how Lambda answers the function's call of ``fallocate``, and whether the function has shared memory."""
+    response = json.load(
+        lambda_.invoke(FunctionName=function, Payload=json.dumps({"sandbox": True}))["Payload"]
+    )
+    return str(response.get("fallocate", response)), bool(response.get("has_shared_memory"))
+
+
+def probe_early_validation(cloudformation: Any, stack: str, existing_bucket: str) -> list[str]:
+    """Create a change set that would add an existing bucket to a stack, and return the reasons why it is refused.
+
+    The reasons are read as ``etcd-resize deploy`` reads them. The change set is deleted, and is never executed.
+    """
+    resource = {"Type": "AWS::S3::Bucket", "Properties": {"BucketName": existing_bucket}}
+    change_set = cloudformation.create_change_set(
+        StackName=stack,
+        ChangeSetName="name-conflict",
+        TemplateBody=json.dumps({"Resources": {"Taken": resource}}),
+    )["Id"]
+    with suppress(WaiterError):
+        cloudformation.get_waiter("change_set_create_complete").wait(
+            ChangeSetName=change_set, WaiterConfig={"Delay": 2, "MaxAttempts": 150}
+        )
+    failures = find_validation_failures(cloudformation, stack, change_set)
+    cloudformation.delete_change_set(ChangeSetName=change_set)
+    return [f"{failure.resource}: {failure.message}" for failure in failures]
 
 
 def probe_metric_filter_on_lambda_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:

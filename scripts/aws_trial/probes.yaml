@@ -37,6 +37,9 @@ Resources:
       MemorySize: 512
       Code:
         ZipFile: |
+          import errno
+          import os
+          import tempfile
           import time
           import urllib.error
           import urllib.request
@@ -44,8 +47,18 @@ Resources:
           import boto3
           from botocore.config import Config
 
+          def try_fallocate():
+              with tempfile.TemporaryFile() as file:
+                  try:
+                      os.posix_fallocate(file.fileno(), 0, 1)
+                  except OSError as error:
+                      return errno.errorcode[error.errno]
+              return "accepted"
+
           def handler(event, context):
-              """Outlast the timeout, or upload an object with a presigned URL and return S3's status."""
+              """Describe the sandbox, outlast the timeout, or upload with a presigned URL and return S3's status."""
+              if event.get("sandbox"):
+                  return {"fallocate": try_fallocate(), "has_shared_memory": os.path.exists("/dev/shm")}
               if event.get("hang"):
                   time.sleep(60)
               s3 = boto3.client("s3", config=Config(signature_version="s3v4", s3={"addressing_style": "path"}))

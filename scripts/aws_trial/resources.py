@@ -24,6 +24,7 @@ CLIENT_STACK_NAME = f"{CLUSTER_STACK_NAME}-client"
 EXPIRY_STACK_NAME = f"{CLUSTER_STACK_NAME}-late"
 INSTANCE_STACK_NAME = f"{CLUSTER_STACK_NAME}-instance"
 NETWORK_STACK_NAME = f"{CLUSTER_STACK_NAME}-network"
+OTHER_VPC_STACK_NAME = f"{CLUSTER_STACK_NAME}-other-vpc"
 PROBES_NAME = f"{CLUSTER_STACK_NAME}-probes"
 """The name of the stack of ``probes.yaml`` and of its SSM parameter, and the prefix of the secrets' names."""
 STACK_NAMES = (
@@ -32,6 +33,7 @@ STACK_NAMES = (
     EXPIRY_STACK_NAME,
     PROBES_NAME,
     CLIENT_STACK_NAME,
+    OTHER_VPC_STACK_NAME,
     NETWORK_STACK_NAME,
 )
 """The stacks of the trial, in the order of their deletion. Those that cost money come first."""

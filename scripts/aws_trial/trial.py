@@ -52,6 +52,7 @@ from scripts.aws_trial.resources import (
     EXPIRY_STACK_NAME,
     INSTANCE_STACK_NAME,
     NETWORK_STACK_NAME,
+    OTHER_VPC_STACK_NAME,
     PROBES_NAME,
     TrialResources,
 )
@@ -136,6 +137,11 @@ class Trial:
             self._run_probes()
         self._create_cluster_and_client(network)
         self._operate_cluster(subnets)
+        with (
+            self._skip_if_forbidden(Probe.OTHER_VPC),
+            self._time_phase("associate another VPC, and add a tag"),
+        ):
+            self._probe_manual_zone_association()
         self._measure_cold_and_warm_start_times()
         self._observe_alarm_history(
             self.account.get_physical_ids(CLUSTER_STACK_NAME)["Watch/HealthSilentAlarm"]
@@ -262,6 +268,8 @@ class Trial:
                 self.account.client("cloudformation"),
             )
             facts.presigned = probes.probe_presigned_upload_statuses(lambda_, function, bucket)
+            facts.sandbox = probes.probe_lambda_sandbox(lambda_, function)
+            facts.validation_reasons = probes.probe_early_validation(cloudformation, PROBES_NAME, bucket)
             if self._is_aws:
                 facts.timeout_log = probes.probe_metric_filter_on_lambda_timeout(
                     lambda_, self.account.client("logs"), function
@@ -281,6 +289,21 @@ class Trial:
         configuration = self.account.client("lambda").get_function_configuration(FunctionName=function)
         self.facts.check_memory_mb = configuration["MemorySize"]
         self.facts.snapshot_check = self.account.run_command("snapshot", "--check")
+
+    def _probe_manual_zone_association(self) -> None:
+        """Associate another VPC with the cluster's hosted zone, update the zone, and record whether the VPC stays."""
+        self.account.create_stack(OTHER_VPC_STACK_NAME, TRIAL_DIR / "other_vpc.yaml", {})
+        route53, vpc_id = (
+            self.account.client("route53"),
+            self.account.get_outputs(OTHER_VPC_STACK_NAME)["VpcId"],
+        )
+        zone = self.account.get_outputs(CLUSTER_STACK_NAME)["HostedZoneId"]
+        route53.associate_vpc_with_hosted_zone(
+            HostedZoneId=zone, VPC={"VPCRegion": self.account.region, "VPCId": vpc_id}
+        )
+        self._run_command("deploy", "--tag", "purpose=trial")  # A new tag updates the hosted zone.
+        associated = {vpc["VPCId"] for vpc in route53.get_hosted_zone(Id=zone)["VPCs"]}
+        self.facts.keeps_zone_association = vpc_id in associated
 
     def _probe_cross_region_snapshot_copy(self, snapshot: str) -> str:
         """Test whether a snapshot can be copied to a temporary bucket in another region.
@@ -684,6 +707,9 @@ class Trial:
         ]:
             described = ec2.describe_instances(InstanceIds=[instance])["Reservations"][0]["Instances"][0]
             self.facts.public_addresses.append(described.get("PublicIpAddress", ""))
+            self.facts.stack_ids_by_instance[instance] = parse_tags(described).get(
+                "aws:cloudformation:stack-id", ""
+            )
             self.facts.stack_name_tags.append(parse_tags(described).get("aws:cloudformation:stack-name", ""))
             protection = {"InstanceId": instance, "Attribute": "disableApiTermination"}
             response = ec2.describe_instance_attribute(**protection)

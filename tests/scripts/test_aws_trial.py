@@ -279,6 +279,30 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
     assert "names of several members within a minute | yes | 2 changes, the longest took 7 s |" in rows
 
 
+@pytest.mark.parametrize(
+    ("tag", "layer", "settings_begun_at", "verdict"),
+    [("arn:member", "PackagesArm64", 6, "yes"), ("arn:parent", "BuildGuard1a2b", 4, "**no**")],
+)
+def test_the_report_evaluates_the_events_of_the_creation(
+    tag: str, layer: str, settings_begun_at: int, verdict: str
+) -> None:
+    events = [
+        Event(1, "arn:parent", layer, "AWS::Lambda::LayerVersion", "CREATE_COMPLETE"),
+        Event(5, "arn:parent", "Inside", "AWS::Lambda::Function", "CREATE_COMPLETE"),
+        Event(settings_begun_at, "arn:parent", "Settings", "Custom::EtcdSettings", "CREATE_IN_PROGRESS"),
+        Event(9, "arn:member", "Instance", "AWS::EC2::Instance", "CREATE_COMPLETE", "i-1"),
+    ]
+    report = render_report(
+        TrialObservations(events=events, stack_ids_by_instance={"i-1": tag}), "AWS", ASSUMPTIONS
+    )
+    for assumption in (
+        "the ID of its nested stack",
+        "the layer `BuildGuard`",
+        "the proxy function is complete",
+    ):
+        assert f"{assumption} | {verdict} |" in report
+
+
 def choose_layout(monkeypatch: pytest.MonkeyPatch, vcpus: int, *, is_allowed: bool | None) -> capacity.Layout:
     smaller = quota.SmallerType("c6g.medium", is_allowed)
     monkeypatch.setattr(quota, "check_free_plan", lambda *_: "")
@@ -367,6 +391,12 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
         (
             TrialObservations(check_memory_mb=512, snapshot_check=(0, "")),
             TrialObservations(check_memory_mb=3008, snapshot_check=(0, "")),
+        ),
+        (TrialObservations(keeps_zone_association=True), TrialObservations(keeps_zone_association=False)),
+        (TrialObservations(sandbox=("EPERM", False)), TrialObservations(sandbox=("accepted", False))),
+        (
+            TrialObservations(validation_reasons=["Taken: it exists"]),
+            TrialObservations(validation_reasons=[]),
         ),
         (TrialObservations(restore_key_counts=(5, 8, 5)), TrialObservations(restore_key_counts=(5, 8, 8))),
         (TrialObservations(repeated_subnet="accepted"), TrialObservations(repeated_subnet="not accepted")),
