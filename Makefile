@@ -282,7 +282,7 @@ demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes
 
 .PHONY: aws-trial
 aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally
-	@$(PY) -m scripts.aws_trial $(if $(PLAYGROUND),--playground $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS))
+	@$(PY) -m scripts.aws_trial $(if $(DEFAULT_ROLE),--default-role) $(if $(PLAYGROUND),--playground $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS))
 
 .PHONY: restore-demo
 restore-demo: tools ## destroy a cluster with 1,000,000 keys and restore it from its snapshot; takes KEYS=

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
 from etcd_resize_cli.cloud.denials import SERVICE_CONTROL_POLICY_MESSAGE
+from etcd_resize_cli.cloud.roles import format_role_name
 from etcd_resize_cli.errors import CommandError
 from playground.client import commands
 from playground.client.account import REAL_ACCOUNT_VARIABLES, PlaygroundError
@@ -47,7 +49,7 @@ See https://aws.amazon.com/ec2/pricing/on-demand/.
 ANNOUNCEMENT_TEMPLATE = """\
 The trial creates these resources in the account {account}, in {region}:
 
-- the service role etcd-resize, if the account has none. An existing one is updated to this release, and stays
+- the service role {role}, if the account has none. An existing one is updated to this release, and stays
 - the stack {name}: an etcd cluster of one, then {peak_size}, then one member, in the default VPC if there is one
 - an endpoint for S3 in that VPC, if it has none: this briefly interrupts open connections to S3 from that VPC
 - the stack {client}: a function that writes to the cluster
@@ -82,13 +84,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--account", choices=PROFILES, default="established", help="the kind of the playground's account"
     )
+    parser.add_argument(
+        "--default-role",
+        action="store_true",
+        help="use the default service role, and not one for the trial's stacks",
+    )
     options = parser.parse_args(arguments)
 
     def run(console: Console) -> int:
         if not options.playground:
-            return _run_trial_and_write_report(
-                console, options.result, VPC_CIDR, ASSUMPTIONS, is_real_aws=True
-            )
+            return _run_trial_and_write_report(console, options, VPC_CIDR, ASSUMPTIONS, is_real_aws=True)
         playground_options = {"network": options.network, "port": options.port, "etcd": options.etcd}
         with (
             Playground(options.directory, **playground_options) as playground,
@@ -106,7 +111,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 (playground.control_dir / "lambda-sandbox").touch()
             assumptions = select_playground_assumptions(has_dns=has_dns, has_sandbox=has_sandbox)
             return _run_trial_and_write_report(
-                console, options.result, f"{playground.network}.128.0/20", assumptions, is_real_aws=False
+                console, options, f"{playground.network}.128.0/20", assumptions, is_real_aws=False
             )
 
     try:
@@ -132,17 +137,19 @@ def print_progress(line: str) -> None:
 
 
 def _run_trial_and_write_report(
-    console: Console, folder: Path, vpc_cidr: str, assumptions: Assumptions, *, is_real_aws: bool
+    console: Console, options: Namespace, vpc_cidr: str, assumptions: Assumptions, *, is_real_aws: bool
 ) -> int:
     """Announce and run the trial, write its report to page.md, and return the exit status.
 
     With ``is_real_aws``, ask for confirmation first.
     """
-    trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws)
+    folder, role_prefix = options.result, "" if options.default_role else CLUSTER_STACK_NAME
+    trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws, role_prefix=role_prefix)
     # The trial also runs code of the Lambda functions, whose clients do not read AWS_REGION.
     os.environ["AWS_DEFAULT_REGION"] = trial.account.region
     placeholders = {
         "name": CLUSTER_STACK_NAME,
+        "role": format_role_name(role_prefix),
         "client": CLIENT_STACK_NAME,
         "account": trial.account.account_id,
         "region": trial.account.region,
@@ -165,7 +172,8 @@ def _run_trial_and_write_report(
     finally:
         report = render_report(
             trial.facts,
-            f"{'AWS' if is_real_aws else 'The playground'}, {trial.account.region}, {time.strftime('%Y-%m-%d')}",
+            f"{'AWS' if is_real_aws else 'The playground'}, {trial.account.region}, {time.strftime('%Y-%m-%d')}"
+            f", with the role {placeholders['role']}",
             assumptions,
         )
         report = report.replace(trial.account.account_id, "<account>")

@@ -814,6 +814,7 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
     "Whether the VPC's resolver drops a withdrawn address within its TTL after INSYNC: resolve it during a shrink.",
+    "Whether IAM denies the role for a prefix what its policies deny: restore a foreign snapshot with sam.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
 )

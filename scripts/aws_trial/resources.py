@@ -16,6 +16,7 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.stacks import REVIEW_STATUS
+from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError
 from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
@@ -42,11 +43,16 @@ NOT_FOUND_CODE_PATTERN = re.compile("404|NoSuch|NotFound")
 
 
 class TrialResources:
-    """The resources that one trial creates. The constructor raises PlaygroundError if one of their names is taken."""
+    """The resources that one trial creates. The constructor raises PlaygroundError if one of their names is taken.
 
-    def __init__(self, account: TrialAccount, echo: Callable[[str], None]) -> None:
-        self._account, self._echo = account, echo
-        self._upload_bucket = f"etcd-resize-{account.account_id}-{account.region}"
+    ``role_prefix`` is the prefix of the trial's service role, or empty for the default role.
+    """
+
+    def __init__(self, account: TrialAccount, echo: Callable[[str], None], role_prefix: str = "") -> None:
+        self._account, self._echo, self._role_prefix = account, echo, role_prefix
+        self.role_options = ("--prefix", role_prefix) if role_prefix else ()
+        """The options that select the trial's role in ``etcd-resize role``."""
+        self._upload_bucket = format_upload_bucket_name(account.account_id, account.region, role_prefix)
         # The service role may read buckets whose names have this prefix.
         self.bucket = f"{self._upload_bucket}-trial"
         self.copy_bucket = f"{self.bucket}-copies"
@@ -72,7 +78,8 @@ class TrialResources:
                 " earlier trial has left them, delete them first."
             )
         self._owns_role = not (
-            roles.describe_role(self._account) or self._account.describe_stack(roles.ROLE_STACK_NAME)
+            roles.describe_role(self._account, self._role_prefix)
+            or self._account.describe_stack(roles.format_role_stack_name(self._role_prefix))
         )
         self._owns_upload_bucket = not self._exists(BUCKET_RESOURCE_TYPE, self._upload_bucket)
         self._initial_deployments = self._list_cluster_deployments()
@@ -118,7 +125,7 @@ class TrialResources:
             ):
                 ssm.delete_parameter(Name=PROBES_NAME)
         if self._owns_role:
-            with self._continue_after_error(f"the role {roles.ROLE_NAME}"):
+            with self._continue_after_error(f"the role {roles.format_role_name(self._role_prefix)}"):
                 self._delete_role()
         for kind, name in sorted(resources):
             with self._continue_after_error(f"{kind} {name}"):
@@ -182,12 +189,12 @@ class TrialResources:
 
     def _delete_role(self) -> None:
         """Delete the service role unless a stack uses it, or delete what its failed creation has left."""
-        account, stack = self._account, roles.ROLE_STACK_NAME
+        account, stack = self._account, roles.format_role_stack_name(self._role_prefix)
         if not account.wait_for_stack_operation(stack):
             return
-        if roles.find_service_role(account):
+        if roles.find_service_role(account, self._role_prefix):
             # The role is as new as the trial, so no earlier cluster in an unreadable region can depend on it.
-            account.run_command("role", "--delete", "--ignore-unreadable-regions")
+            account.run_command("role", *self.role_options, "--delete", "--ignore-unreadable-regions")
         else:
             account.client("cloudformation").update_termination_protection(
                 StackName=stack, EnableTerminationProtection=False

@@ -85,15 +85,18 @@ class Trial:
     """A trial in one account. The names of all its stacks begin with ``CLUSTER_STACK_NAME``.
 
     ``echo`` receives the progress lines. ``vpc_cidr`` is the address range of the VPC that the trial creates if the
-    account has no default VPC. The constructor raises PlaygroundError if the account's quotas are too low, or if
-    a resource already has one of the trial's names.
+    account has no default VPC. ``role_prefix`` is the prefix of the service role, or empty for the default role. The
+    constructor raises PlaygroundError if the account's quotas are too low, or if a resource already has one of the
+    trial's names.
     """
 
-    def __init__(self, folder: Path, vpc_cidr: str, echo: Callable[[str], None], *, is_aws: bool) -> None:
+    def __init__(
+        self, folder: Path, vpc_cidr: str, echo: Callable[[str], None], *, is_aws: bool, role_prefix: str
+    ) -> None:
         self.facts, self._is_aws = TrialObservations(), is_aws
         self._folder, self._vpc_cidr, self._echo = folder.resolve(), vpc_cidr, echo
         self.account = TrialAccount(echo)
-        self._resources = TrialResources(self.account, echo)
+        self._resources = TrialResources(self.account, echo, role_prefix)
         self.facts.concurrency = capacity.get_and_validate_lambda_concurrency_limit(self.account)
         self.layout = capacity.choose_layout(self.account, CLUSTER_STACK_NAME)
         self._express_events: set[Event] = set()
@@ -127,7 +130,7 @@ class Trial:
     def _run_phases(self) -> None:
         self.account.create_bucket(self._resources.bucket, self.account.region)
         with self._time_phase("create the service role"):
-            role_arn = self._run_command("role").split()[-1]
+            role_arn = self._run_command("role", *self._resources.role_options).split()[1]
         network = self._find_or_create_vpc_and_get_parameters()
         subnets = network["SubnetIds"].split(",")
         self._start_credential_expiry_probe()
