@@ -415,7 +415,7 @@ def choose_etcd_source(
 def choose_release_for_snapshot(
     written_by: str, requested: EtcdVersion, install_method: str
 ) -> ReleaseArchive:
-    """Choose an etcd release that can restore a snapshot, and return its archive.
+    """Choose an etcd release that can read a snapshot, and return its archive.
 
     ``written_by`` is the version of the etcd that wrote the snapshot. The same release is preferred if its checksum
     is known, either from the built-in table or from ``requested``. The checksum that the user has set counts only
