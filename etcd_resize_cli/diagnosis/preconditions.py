@@ -43,9 +43,8 @@ def _find_restart_obstacles(names: tuple[str, ...], situation: Situation) -> Ite
     existing = [instance.member for instance in situation.instances if not instance.is_terminated]
     if situation.is_changing and any(existing.count(name) > 1 for name in names):
         yield "the member is being replaced"
-    if isinstance(
-        decision := plan_next_restart(situation.assessment, names, situation.status), RestartRefusal
-    ):
+    decision = plan_next_restart(situation.assessment, names, situation.status)
+    if isinstance(decision, RestartRefusal):
         yield decision.reason
 
 

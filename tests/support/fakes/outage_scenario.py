@@ -185,6 +185,8 @@ class Scenario:
     def restart_instances(self, instances: list[str]) -> None:
         for is_powered in (False, True):
             for instance in instances:
+                if instance not in self.world.hosts:  # An update has replaced the member meanwhile.
+                    raise CommandError(f"EC2 could not start {instance}")
                 self.world.set_power(instance, is_powered=is_powered)
 
     # --- Faults ---
