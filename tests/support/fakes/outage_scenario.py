@@ -355,7 +355,11 @@ class Scenario:
         assert not ("is fine" in headline and (command or not situation.is_healthy))
         if not (command or situation.is_healthy):
             etcd = self.world.etcd
-            assert etcd.hidden or etcd.broken_links or self.slow_ids, "a command could have fixed this"
+            # Removals that leave a single voter look like --force-new-cluster, so a person must choose the data.
+            needs_choice = len(etcd.voters) == 1 and situation.assessment.needs_choice_of_data
+            assert needs_choice or etcd.hidden or etcd.broken_links or self.slow_ids, (
+                "a command could have fixed this"
+            )
             assert any(finding.remedy for finding in findings), "nothing says what a person must do"
         return situation, command.removeprefix("etcd-resize ")
 
