@@ -234,7 +234,7 @@ OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] =
     cut_power: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
     stop_instance: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
     stop_all_instances: ("NoLeader", ["etcd-resize repair"]),
-    remove_two_members: ("MembersOff", ["etcd-resize replace night-1 night-3"]),
+    remove_two_members: ("MembersOff", ["etcd-resize repair", "etcd-resize replace night-1 night-3"]),
     delete_state: ("HealthErrors", ["etcd-resize repair"]),
     delete_ca: ("ProviderErrors", ["etcd-resize repair"]),
     disable_health_schedule: ("HealthSilent", ["etcd-resize repair"]),
