@@ -113,7 +113,7 @@ def _wait_for_next_batch(
         for name in names:
             count = sum(instance.member == name and not instance.is_terminated for instance in listed)
             if not count:
-                raise CommandError(f"{name} has no instance: run etcd-resize status")
+                raise CommandError(f"{name} has no instance in this stack: run etcd-resize status")
             if count > 1 and stack.is_changing:
                 raise CommandError(f"{name} is being replaced now: wait until that has finished")
         decision = plan_next_restart(assessment, names, stack.status)

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import cast
+
 import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, parse_tags
+from etcd_resize.model.report import StoredMember
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis.members import list_foreign_instances_at_addresses
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.stack, pytest.mark.long]
 
 
 def test_users_can_neither_set_nor_remove_reserved_tags(cloud: StackClient) -> None:
@@ -30,4 +37,10 @@ def test_users_can_neither_set_nor_remove_reserved_tags(cloud: StackClient) -> N
         )
     (reservation,) = cloud.ec2.describe_instances(InstanceIds=[instance])["Reservations"]
     assert ":stack/tagged/" in parse_tags(reservation["Instances"][0])[STACK_ID_TAG]
+
+    # For the stack of a cluster, this is a foreign instance at the address of its member.
+    account = cast("Account", SimpleNamespace(client=lambda _: cloud.ec2))
+    stack = Stack("etcd", "arn:stack/etcd/1", "", {"VpcId": reservation["Instances"][0]["VpcId"]}, {})
+    records = [StoredMember("etcd-1", parameters["Address"], "i-terminated")]
+    assert [found.id for found in list_foreign_instances_at_addresses(account, stack, records)] == [instance]
     cloud.delete("tagged")
