@@ -15,16 +15,20 @@ from etcd_resize.etcd import releases
 from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.load import ClientLoad
-from tests.support.processes.etcd import UnmanagedCluster
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 
-@pytest.fixture
-def cluster(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[UnmanagedCluster]:
-    cluster = UnmanagedCluster(each_etcd, tmp_path, {"m1": addresses[1]})
+@pytest.fixture(params=["3.4.23", "3.5.16", *SUPPORTED_ETCD_VERSIONS])
+def cluster(
+    request: pytest.FixtureRequest, tmp_path: Path, addresses: list[str]
+) -> Iterator[UnmanagedCluster]:
+    """Run one member of each version. The first two are Debian's, which cannot copy a deleted database."""
+    cluster = UnmanagedCluster(require_etcd(request.param), tmp_path, {"m1": addresses[1]})
     try:
         cluster.wait_until_healthy()
         yield cluster
