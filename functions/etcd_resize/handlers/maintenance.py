@@ -101,7 +101,7 @@ ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
     operations.SnapshotAndAutoDefragment.route_to(
         lambda context, _: take_snapshot_and_copy_offsite(context) | auto_defragment(context)
     ),
-    operations.Idle.route_to(lambda *_: {"Nothing": "the scheduled snapshots and defragmentations are turned off"}),
+    operations.Idle.route_to(lambda *_: operations.UpkeepResponse(Nothing="the scheduled upkeep is turned off")),
     operations.ListUsers.route_to(lambda context, _: authentication.list_users_and_access_gaps(context)),
     operations.AddUser.route_to(authentication.add_user),
     operations.RemoveUser.route_to(lambda context, request: authentication.remove_user(context, request.user)),

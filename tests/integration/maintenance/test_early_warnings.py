@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.errors import EtcdResizeError
+from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.client import EtcdClient, create_client
-from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.load import ClientLoad
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.processes.etcd import UnmanagedCluster, require_etcd
@@ -45,11 +44,11 @@ def test_deleted_database_can_be_saved_after_a_defragmentation_at_the_latest(
         (member,) = client.observe_cluster().voters
         client.measure_write_latency(member, "/written-later", "value")
         can_copy = releases.can_copy_deleted_database(member.health.version)
-        with nullcontext() if can_copy else pytest.raises(EtcdResizeError):
-            assert b"/written-later" in b"".join(verify_stream(client.stream_snapshot(member)))
+        with nullcontext() if can_copy else pytest.raises(Refused, match="cannot read its database file"):
+            assert b"/written-later" in b"".join(client.stream_snapshot(member))
         client.defragment(member)
         assert b"/written-later" in database.read_bytes()
-        assert b"/written-later" in b"".join(verify_stream(client.stream_snapshot(member)))
+        assert b"/written-later" in b"".join(client.stream_snapshot(member))
 
 
 def test_metrics_show_the_watchers_and_the_leases(cluster: UnmanagedCluster) -> None:

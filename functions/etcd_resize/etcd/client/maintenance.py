@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 from etcd3 import etcdrpc
 
+from etcd_resize.errors import Refused
 from etcd_resize.etcd.client.connection import (
     CHANGE_TIMEOUT_SECONDS,
     PROBE_TIMEOUT_SECONDS,
@@ -25,6 +26,7 @@ from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     Member,
 )
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import KeyspaceSummary
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
@@ -73,12 +75,16 @@ class MaintenanceCalls(ClusterSession):
     def _stream_snapshot_chunks(self, source: Member) -> Iterator[bytes]:
         action, client = f"take a snapshot of {source.label}", self._get_member_client(source)
 
-        def open_stream() -> tuple[Iterator[Any], Any]:
+        def open_stream() -> tuple[Any, Any]:
             stream = client.maintenancestub.Snapshot(etcdrpc.SnapshotRequest(), SNAPSHOT_TIMEOUT_SECONDS)
             return stream, next(stream, None)
 
         stream, response = self._call_and_log_in_if_refused(action, open_stream)
         while response is not None:
+            if not response.blob:
+                # If etcd cannot read its file, for example after its deletion, it sends empty chunks without end.
+                stream.cancel()
+                raise Refused(f"cannot {action}: etcd cannot read its database file", CHECK_STATUS_REMEDY)
             yield response.blob
             response = call_and_translate_errors(action, lambda: next(stream, None), self._user)
 
