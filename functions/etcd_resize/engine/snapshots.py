@@ -6,10 +6,12 @@ import logging
 
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Unanswered
+from etcd_resize.errors import Refused, Unanswered
+from etcd_resize.etcd import releases
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.instance_status import DATABASE_FILE
 from etcd_resize.model.membership import Member
 
 logger = logging.getLogger(__name__)
@@ -27,6 +29,7 @@ def take_snapshot(
     keys, so that the snapshot check can compare them. If the response of the proxy function is lost, this waits for
     the snapshot to appear in the bucket.
     """
+    _check_snapshot_cannot_crash_member(stack, source)
     clock = stack.services.clock
     deadline = clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
     name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
@@ -38,6 +41,24 @@ def take_snapshot(
         uri = found_uri
     logger.info("snapshot from %s: %s", source.label, uri)
     return uri
+
+
+def _check_snapshot_cannot_crash_member(stack: Stack, source: Member) -> None:
+    """Raise Refused if the member's database file was deleted, and its version of etcd cannot send such a file.
+
+    The request can make that etcd panic, which would destroy the data that it still has.
+    """
+    if releases.can_copy_deleted_database(source.health.version):
+        return
+    identities = [
+        managed.identity for managed in stack.state.members if managed.identity.address in source.hosts
+    ]
+    statuses = stack.services.proxy.get_instance_statuses(identities) if identities else {}
+    if any(DATABASE_FILE in status.deleted_files for status in statuses.values()):
+        raise Refused(
+            f"the database file of {source.label} was deleted, and a snapshot could crash its version of etcd",
+            "run etcd-resize defragment first, which writes the file again",
+        )
 
 
 def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadline: float) -> str:

@@ -163,8 +163,8 @@ def can_defragment_safely(version_text: str) -> bool:
 def can_copy_deleted_database(version_text: str) -> bool:
     """Return whether this etcd version can send a snapshot after its database file was deleted.
 
-    Older versions open the file again by its name (https://github.com/etcd-io/bbolt/pull/1057). The correction came
-    with the same releases as the safe defragmentation.
+    Older versions open the file again by its name (https://github.com/etcd-io/bbolt/pull/1057), and then hang or
+    panic. The correction came with the same releases as the safe defragmentation.
     """
     return can_defragment_safely(version_text)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.model.load import ClientLoad
@@ -35,17 +35,24 @@ def cluster(
         cluster.stop()
 
 
-def test_deleted_database_can_be_saved_after_a_defragmentation_at_the_latest(
-    cluster: UnmanagedCluster, tmp_path: Path
-) -> None:
+def test_only_recent_versions_can_send_a_deleted_database(cluster: UnmanagedCluster, tmp_path: Path) -> None:
+    """The others either send empty chunks without end, or panic."""
     (database,) = tmp_path.rglob("member/snap/db")
     database.unlink()
     with closing(EtcdClient(cluster.endpoints)) as client:
         (member,) = client.observe_cluster().voters
         client.measure_write_latency(member, "/written-later", "value")
         can_copy = releases.can_copy_deleted_database(member.health.version)
-        with nullcontext() if can_copy else pytest.raises(Refused, match="cannot read its database file"):
+        with nullcontext() if can_copy else pytest.raises((Refused, Retryable)):
             assert b"/written-later" in b"".join(client.stream_snapshot(member))
+
+
+def test_defragmentation_writes_a_deleted_database_again(cluster: UnmanagedCluster, tmp_path: Path) -> None:
+    (database,) = tmp_path.rglob("member/snap/db")
+    database.unlink()
+    with closing(EtcdClient(cluster.endpoints)) as client:
+        (member,) = client.observe_cluster().voters
+        client.measure_write_latency(member, "/written-later", "value")
         client.defragment(member)
         assert b"/written-later" in database.read_bytes()
         assert b"/written-later" in b"".join(client.stream_snapshot(member))

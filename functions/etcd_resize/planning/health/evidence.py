@@ -202,7 +202,7 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
         "deleted-files",
         f"{' and '.join(subjects)} {'was' if len(subjects) == 1 else 'were'} deleted. etcd still has the data, but"
         " only until it stops",
-        f"do not restart or reboot these members. Save a snapshot now, and replace them ({DELETED_FILES_HELP})",
+        f"do not restart or reboot these members. Save their data now, and replace them ({DELETED_FILES_HELP})",
         " && ".join(commands),
     )
 

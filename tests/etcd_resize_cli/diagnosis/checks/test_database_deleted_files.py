@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 
+from etcd_resize.errors import Refused
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize_cli.diagnosis.findings import choose_next_command
@@ -54,3 +57,15 @@ def test_restart_is_refused_only_while_the_data_can_be_saved() -> None:
     assert isinstance(refusal, RestartRefusal)
     assert "a restart would lose its data" in refusal.reason
     assert not isinstance(plan_next_restart(assessment, ["etcd-2"]), RestartRefusal)
+
+
+@pytest.mark.parametrize(("version", "is_refused"), [("3.5.16", True), ("3.6.17", False)])
+def test_snapshot_is_not_requested_from_a_member_that_it_could_crash(
+    version: str, *, is_refused: bool
+) -> None:
+    world = MonitoredStack()
+    world.etcd.versions = {member.id: version for member in world.etcd.members}
+    observe_deleted_files(world, "database", version)
+    with pytest.raises(Refused, match="run etcd-resize defragment first") if is_refused else nullcontext():
+        run_maintenance_action(world.stack(), {"action": "snapshot"}, 60.0)
+    assert ("snapshot etcd-2" in world.etcd.history) != is_refused
