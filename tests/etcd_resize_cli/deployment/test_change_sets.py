@@ -415,6 +415,7 @@ def test_risky_action_is_announced_once_and_before_any_change(
     ):
         monkeypatch.setattr(target, name, fake)
     monkeypatch.setattr(subcommand, "get_cluster_stack", lambda *_: stack, raising=False)
+    monkeypatch.setattr(subcommand, "check_no_data_is_discarded", lambda *_: None, raising=False)
     subcommand.run(cast("Account", FakeCloudFormation("DELETE_COMPLETE")), "etcd", arguments)
     assert calls[: len(waits)] == waits
     assert set(calls[len(waits) :]) == {"change"}
