@@ -27,6 +27,8 @@ from etcd_resize.model.report import (
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 
+ADDRESS_FILTER = "network-interface.addresses.private-ip-address"
+"""The filter of DescribeInstances that matches any private address of an instance."""
 VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time after its launch."""
 
@@ -86,7 +88,7 @@ def list_foreign_instances_at_addresses(
     if not managed:
         return []
     filters = {
-        "network-interface.addresses.private-ip-address": [record.address for record in managed],
+        ADDRESS_FILTER: [record.address for record in managed],
         "vpc-id": [stack.parameters["VpcId"]],
         "instance-state-name": ["pending", "running", "stopping", "shutting-down"],
     }

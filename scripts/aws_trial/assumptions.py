@@ -132,6 +132,8 @@ class TrialObservations:
     """For each member, the tag ``aws:cloudformation:stack-name`` of its instance, or an empty string."""
     stack_ids_by_instance: dict[str, str] = field(default_factory=dict)
     """The tag ``aws:cloudformation:stack-id`` of each member's instance, or an empty string, by instance ID."""
+    found_by_address: dict[str, bool] = field(default_factory=dict)
+    """Whether a search for its private address has found each member's instance, by instance ID."""
     keeps_zone_association: bool | None = None
     """Whether a VPC that was associated with the hosted zone by hand was still associated after an update."""
     sandbox: tuple[str, bool] | None = None
@@ -503,6 +505,13 @@ def _check_instances_tagged_with_nested_stack_id(facts: TrialObservations) -> Ch
     return _check_list_is_empty(wrong, f"all {len(tags)} are")
 
 
+def _check_instances_found_by_address(facts: TrialObservations) -> CheckResult | None:
+    if not facts.found_by_address:
+        return None
+    missed = [instance for instance, is_found in facts.found_by_address.items() if not is_found]
+    return _check_list_is_empty(missed, f"it found all {len(facts.found_by_address)}")
+
+
 def _check_zone_association_survives(facts: TrialObservations) -> CheckResult | None:
     if facts.keeps_zone_association is None:
         return None
@@ -731,6 +740,7 @@ ASSUMPTIONS: Assumptions = {
     "The instance types suggested for a low quota have 2 GiB of memory": _check_small_instance_types_have_2_gib,
     "A member's instance is tagged with the name of its nested stack": _check_instances_tagged_with_nested_stack_name,
     "A member's instance is tagged with the ID of its nested stack": _check_instances_tagged_with_nested_stack_id,
+    "EC2 finds an instance by the addresses of its network interfaces": _check_instances_found_by_address,
     "An update keeps a VPC that was associated with the hosted zone by hand": _check_zone_association_survives,
     "DescribeEvents gives the reason why a change set has failed its validation": _check_validation_reason_readable,
     "CloudFormation does not create the layer `BuildGuard`": _check_build_guard_not_created,

@@ -34,6 +34,7 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_stack
 from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, Demand, read_vcpu_quota_usage
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
+from etcd_resize_cli.diagnosis.members import ADDRESS_FILTER
 from playground.client.account import PlaygroundError
 from playground.host import tools
 from playground.host.threads import StoppableThread
@@ -714,6 +715,10 @@ class Trial:
                 "aws:cloudformation:stack-id", ""
             )
             self.facts.stack_name_tags.append(parse_tags(described).get("aws:cloudformation:stack-name", ""))
+            at_address = find_instances(ec2, {ADDRESS_FILTER: [described["PrivateIpAddress"]]})
+            self.facts.found_by_address[instance] = any(
+                found["InstanceId"] == instance for found in at_address
+            )
             protection = {"InstanceId": instance, "Attribute": "disableApiTermination"}
             response = ec2.describe_instance_attribute(**protection)
             self.facts.protected.append(response["DisableApiTermination"]["Value"])

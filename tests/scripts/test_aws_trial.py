@@ -293,10 +293,15 @@ def test_the_report_evaluates_the_events_of_the_creation(
         Event(9, "arn:member", "Instance", "AWS::EC2::Instance", "CREATE_COMPLETE", "i-1"),
     ]
     report = render_report(
-        TrialObservations(events=events, stack_ids_by_instance={"i-1": tag}), "AWS", ASSUMPTIONS
+        TrialObservations(
+            events=events, stack_ids_by_instance={"i-1": tag}, found_by_address={"i-1": verdict == "yes"}
+        ),
+        "AWS",
+        ASSUMPTIONS,
     )
     for assumption in (
         "the ID of its nested stack",
+        "the addresses of its network interfaces",
         "the layer `BuildGuard`",
         "the proxy function is complete",
     ):
