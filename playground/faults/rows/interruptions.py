@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from etcd_resize.errors import REPAIR_COMMAND
 from playground.faults import invariants
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
@@ -26,6 +27,7 @@ from playground.faults.rows.resizes import (
 )
 from playground.faults.world import RETRY_DELAYS_SECONDS, FaultWorld
 
+REPAIR_TIMEOUT_SECONDS = 300.0
 KILL_AND_RETRY_STEPS = {
     GROW: ("settings", "userdata", "turn", "order", "add", "protect", "promote", "accept", "answer"),
     SHRINK: ("snapshot", "move-leader", "remove", "unprotect", "accept", "answer"),
@@ -113,6 +115,11 @@ def check_cancelled_resize_rolls_back(
     world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
     if point == "at-remove":
         # Nothing can stop the function between its last check and the change, so the next resize repairs this.
+        if resize.initial_size == 2:  # noqa: PLR2004 - A lone member looks as if it had been forced.
+            refusal = world.deploy(resize.initial_size + 1).reason
+            world.expect(REPAIR_COMMAND in refusal, f"the next resize does not ask for a repair: {refusal}")
+            repair = ("etcd-resize", "repair", "--stack", world.stack, "--yes")
+            world.playground.run_command(*repair, timeout=REPAIR_TIMEOUT_SECONDS, check=False)
         world.deploy(resize.initial_size + 1)
         world.wait_for_healthy_voters(resize.initial_size + 1)
         return
@@ -163,7 +170,8 @@ def _build_update_cancellation_fault(resize: Resize, point: str) -> Fault:
         cause=f"the update is cancelled {point}; the old function resumes when the rollback has ended",
         after=OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE]
         if point != "at-remove"
-        else "the old function removes one more member, and the next resize repairs it",
+        else "the old function removes one more member, and the next resize repairs it. If only one member is left,"
+        " `repair` must first save the other's data",
         size=resize.initial_size,
         next_size=resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
         run=partial(check_cancelled_resize_rolls_back, resize=resize, point=point),
