@@ -156,6 +156,9 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
     )
     for name in ("resize", "replace", "upgrade"):
         monkeypatch.setattr(load_subcommand(name), "get_cluster_stack", lambda *_: found)
+        monkeypatch.setattr(
+            load_subcommand(name), "check_no_data_is_discarded", lambda *_: None, raising=False
+        )
     monkeypatch.setattr(resize_command, "_require_healthy_voters", lambda *_: None)
     monkeypatch.setattr(replacement, "_read_stored_settings", lambda *_: None)
     return found

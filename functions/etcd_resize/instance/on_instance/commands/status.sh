@@ -114,7 +114,7 @@ list_deleted_files() {
     open_files=$(find "/proc/$pid/fd" -lname '*/member/*' -printf '%l;' 2>/dev/null)
     # After a snapshot from the leader, etcd has both the old and the new database open for a while.
     if is_missing "$DATABASE_FILE" ||
-        { contains "$open_files" '/snap/db (deleted);' && ! contains "$open_files" '/snap/db;'; }; then
+        { contains "$open_files" 'snap/db (deleted);' && ! contains "$open_files" 'snap/db;'; }; then
         printf ' database'
     fi
     if is_missing "$WAL_DIR" || contains "$open_files" '.wal (deleted);' ||
