@@ -89,7 +89,7 @@ SECTIONS_TESTED_ELSEWHERE = {
     "List all clusters",
     "Database size by prefix",
     "Copy snapshots to another region",
-    "A bucket in another account",
+    "Restrict who can read the copies",
 }
 """The sections whose commands other test modules run."""
 STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
