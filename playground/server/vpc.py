@@ -5,11 +5,11 @@ This module modifies ministack's own default VPC, because ministack places every
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from playground.host.json_files import write_atomically
 from playground.server import limits, parts
 
 ec2 = parts.ec2
@@ -53,7 +53,7 @@ def set_up_default_vpc(prefix: str, first_subnet: int, file: Path) -> None:
         "subnets": [subnet["SubnetId"] for subnet in subnets],
         "route_table": table["RouteTableId"],
     }
-    file.write_text(json.dumps(resource_ids), encoding="utf-8")
+    write_atomically(file, resource_ids)
 
 
 def get_zone_id(zone: str) -> str:
