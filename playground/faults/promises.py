@@ -36,7 +36,7 @@ PROMISES = (
     ),
     Promise(
         "If you cancel an update, it rolls back. At most one more member is removed, and the next resize repairs"
-        " that.",
+        " that. If only one member is left, `repair` must run first.",
         ("cancelled ",),
     ),
     Promise(
