@@ -118,11 +118,20 @@ def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
     earlier has no guard yet, and the update that adds the guard may also change ``VpcId``.
     """
     vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider, stack))
-    if not vpcs or requested in vpcs:
-        return None
-    # A new stack has no security group yet. Then these instances were left by a deleted stack of the same name.
-    resources = retry_while_refused(lambda: Stacks().list_resources(stack))
-    return min(vpcs) if "MemberSecurityGroup" in resources else None
+    return None if not vpcs or requested in vpcs or _is_new_stack(stack) else min(vpcs)
+
+
+def _is_new_stack(stack: str) -> bool:
+    """Return whether a stack is known to have no cluster yet, so that it cannot own any instance.
+
+    A deleted stack of the same name may have left protected instances behind, which have the same tags. If
+    CloudFormation does not answer, the stack counts as an existing one, whose members must keep their network.
+    """
+    try:
+        return "Cluster" not in retry_while_refused(lambda: Stacks().list_resources(stack))
+    except Refused as reason:
+        logger.warning("cannot check whether the stack is new: %s", reason.full_message)
+        return False
 
 
 def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
@@ -188,11 +197,12 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
         has_members = retry_while_refused(
             lambda: NetworkInterfaces().has_member_instances(properties["Provider"], request["StackId"])
         )
-        physical_id = LEGACY_ID_PREFIX + ",".join(markers) if has_members else NEW_STACK_ID
-        if physical_id == NEW_STACK_ID and not properties["PublicAddresses"]:
+        is_new = not has_members or _is_new_stack(request["StackId"])
+        physical_id = NEW_STACK_ID if is_new else LEGACY_ID_PREFIX + ",".join(markers)
+        if is_new and not properties["PublicAddresses"]:
             _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])
         # The template of release 0.6 lacks this property.
-        if physical_id == NEW_STACK_ID and "NewSnapshotCheckMemory" in properties:
+        if is_new and "NewSnapshotCheckMemory" in properties:
             physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
     legacy_markers = (
         physical_id.removeprefix(LEGACY_ID_PREFIX).split(",")

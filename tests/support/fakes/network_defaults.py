@@ -27,11 +27,12 @@ class FakeEc2:
 class FakeCloudFormation:
     """A fake CloudFormation with one stack and the nested stacks of its members."""
 
-    def __init__(self, *members: str, refuses: bool = False) -> None:
+    def __init__(self, *members: str, refuses: bool = False, is_new: bool = False) -> None:
         self.refuses = refuses
         self.listed = {
             "stack": {f"Member{number}": f"nested-{number}" for number in range(1, len(members) + 1)}
         }
+        self.listed["stack"] |= {} if is_new else {"Cluster": "cluster"}
         self.listed |= {f"nested-{number}": {element: ""} for number, element in enumerate(members, 1)}
 
     def list_resources(self, name: str) -> dict[str, str]:

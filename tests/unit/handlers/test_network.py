@@ -13,7 +13,7 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from etcd_resize.resources.settings.user_data import find_internet_dependency
-from tests.support.fakes.network_defaults import FakeEc2, send_defaults_event
+from tests.support.fakes.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
 from tests.support.fakes.stack import FakeStack
 
 
@@ -32,6 +32,13 @@ def test_only_a_new_stack_gets_no_public_addresses(
         default,
     ]
     assert first.physical_id == chosen.physical_id == second.physical_id
+
+
+def test_new_stack_gets_no_public_addresses_although_a_deleted_namesake_has_left_instances(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    response = send_defaults_event(monkeypatch, FakeEc2(members=True), stacks=FakeCloudFormation(is_new=True))
+    assert (response.physical_id, response.attributes["PublicAddresses"]) == (network.NEW_STACK_ID, "off")
 
 
 def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user_chooses(

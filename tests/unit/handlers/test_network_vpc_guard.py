@@ -33,7 +33,7 @@ def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
 
 
 def test_the_update_that_adds_the_guard_cannot_change_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_account(monkeypatch, {"vpc-old"}, ["MemberSecurityGroup"])
+    fake_account(monkeypatch, {"vpc-old"}, ["Cluster"])
     with pytest.raises(Refused, match=REFUSAL):
         network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
     assert network.handle_vpc_guard_resource(build_request("Create", "vpc-old")).physical_id == "vpc-old"
