@@ -52,3 +52,11 @@ def describe_data_risk(report: HealthReport) -> Iterator[str]:
     unlisted = report.list_affected_members("stray") if len(report.members) == 1 else []
     if names := sorted({*diverged, *unlisted} - {*report.abandoned}):
         yield f"{', '.join(names)} may have writes that the cluster lacks. This change discards them ({SPLIT_HELP})."
+
+
+def describe_unknown_data_risk(reason: str) -> str:
+    """Say that the risk of ``describe_data_risk`` cannot be judged, and give the ``reason``."""
+    return (
+        "It is unknown whether a member that leaves has writes that the cluster lacks, because there is no health"
+        f" report: {reason}"
+    )

@@ -14,7 +14,7 @@ from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template, risks, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import summary, v2_keys
+from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
 
 
@@ -76,8 +76,13 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
     """Raise CommandError if a diverged member's data is not saved, and warn if members may have newer data.
 
     The provider function would refuse the update, too, but it cannot warn, and that of release 0.8 does neither.
+    Without a health report, the change continues after a warning, because it may be the remedy for that failure.
     """
-    report = v2_keys.fetch_report_or_empty(lambda: fetch_health_report(changer.account, stack))
+    try:
+        report = fetch_health_report(changer.account, stack)
+    except CommandError as error:
+        changer.announce([risks.describe_unknown_data_risk(str(error))])
+        return
     try:
         check_diverged_data_is_saved(report.divergences or ())
     except Refused as reason:
