@@ -305,9 +305,8 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         scenario = Scenario(world, clients, echo)
         for number in range(1, options.rounds + 1):
             echo(f"round {number} of {options.rounds}, with {len(clients)} clients")
-            with world.inject_fault(
-                "slow-dns", str(options.pending_seconds)
-            ):  # This empties the resolver's cache.
+            # This empties the resolver's cache.
+            with world.inject_fault("slow-dns", str(options.pending_seconds)):
                 measurements += scenario.run_round(options.steps)
         report = _render_report(measurements, options, playground.default_etcd_version)
     console.print("", *report, "", sep="\n", highlight=False, markup=False, soft_wrap=True)

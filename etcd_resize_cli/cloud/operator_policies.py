@@ -37,9 +37,8 @@ def build_shared_role_policy(name: str, stack: str) -> dict[str, Any]:
         for action in statement["Action"]
         if re.match(r"cloudformation:(?!Describe|Get|List)", action)
     ]
-    if changes and ROLE_STACK_NAME.startswith(
-        stack
-    ):  # For example, etcd* also matches the service roles' stacks.
+    # For example, etcd* also matches the service roles' stacks.
+    if changes and ROLE_STACK_NAME.startswith(stack):
         stacks = [f"arn:*:cloudformation:*:*:stack/{ROLE_STACK_NAME}{suffix}/*" for suffix in ("", "-*")]
         statements.append({"Effect": "Deny", "Action": changes, "Resource": stacks})
     return {"Version": "2012-10-17", "Statement": statements}

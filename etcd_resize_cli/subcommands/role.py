@@ -97,9 +97,8 @@ def _choose_prefix(account: Account, name: str, arguments: argparse.Namespace) -
         if error := find_prefix_error(arguments.prefix):
             raise CommandError(error)
         return str(arguments.prefix)
-    if arguments.template or not list_possible_prefixes(
-        name
-    ):  # The template is printed without a call to AWS.
+    # The template is printed without a call to AWS.
+    if arguments.template or not list_possible_prefixes(name):
         return ""
     return roles.choose_role_prefix(account, name, find_stack(account, name))
 

@@ -137,9 +137,8 @@ def _render_permission(
     if protocol in {"tcp", "udp", "6", "17"}:
         first, last = permission["FromPort"], permission["ToPort"]
         ports = f"{first}-{last}" if first < last else str(first)
-        if (
-            field == "daddr" and first <= HTTPS_PORT <= last
-        ):  # The local S3 listens on another port than the real one.
+        # The local S3 listens on another port than the real one.
+        if field == "daddr" and first <= HTTPS_PORT <= last:
             ports += f", {os.environ['GATEWAY_PORT']}"
         match += f" th dport {{ {ports} }}"
     for peer in peers:

@@ -206,9 +206,8 @@ class Trial:
             self._observe_quota_and_image_size()
         with self._time_phase("read the logs"):
             for source in ("resize", "etcd-2"):
-                with suppress(
-                    PlaygroundError
-                ):  # The report shows the failure, and no later phase needs the logs.
+                # The report shows the failure, and no later phase needs the logs.
+                with suppress(PlaygroundError):
                     self._run_command("logs", source)
         self._take_and_restore_snapshot()
         with self._write_keys_in_background():

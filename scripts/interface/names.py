@@ -57,9 +57,8 @@ def extract_interface_names(files: FileContents) -> dict[str, frozenset[str]]:
         *_extract_make_script_cli_and_sam_entries(files),
     ]
     for path in files:
-        if (
-            re.fullmatch(r"(examples/)?[\w-]+\.yaml", path) and path != "watch.yaml"
-        ):  # Only the main template nests watch.yaml.
+        # Only the main template nests watch.yaml.
+        if re.fullmatch(r"(examples/)?[\w-]+\.yaml", path) and path != "watch.yaml":
             lines += _extract_parameter_and_output_entries(path, load_template(files, path))
     return dict([*lines, *_extract_resource_name_entries(files, MAIN_TEMPLATE_NAME, "", NO_CONDITIONS)])
 

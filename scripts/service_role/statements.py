@@ -198,10 +198,11 @@ def _find_function_role_grants(resource: Resource, scope: Scope) -> Iterator[Map
         if resource.type in {"AWS::IAM::Role", "AWS::IAM::ManagedPolicy"} and "Principal" not in statement:
             yield statement
         elif resource.type == "AWS::KMS::Key" and "Fn::GetAtt" in statement["Principal"]["AWS"]:
+            # A key policy has * as resource.
             yield {
                 **statement,
                 "Resource": build_arn_pattern(resource, scope),
-            }  # A key policy has * as resource.
+            }
 
 
 def _find_allow_statements(value: Any) -> Iterator[Mapping[str, Any]]:

@@ -132,9 +132,8 @@ class Defragmentation:
         self._gate.gateway = self.context.gateway  # The context reconnects if all members were replaced.
         reviewed = self._gate.review(view, plan)
         if any(isinstance(step, Wait) and step.cause == LOCK_WAIT_CAUSE for step in reviewed.steps):
-            return Plan(
-                reviewed.goal
-            )  # The schedule gives way to other operations, and tries again in its next run.
+            # The schedule gives way to other operations, and tries again in its next run.
+            return Plan(reviewed.goal)
         return reviewed
 
     def _drain_member(self, step: Drain) -> None:

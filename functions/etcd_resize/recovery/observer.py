@@ -95,9 +95,8 @@ class RecoveryObserver:
         """Return whether EC2 is known to have finished terminating an instance. Each instance is looked up once."""
         if instance and instance not in self._termination_cache:
             self._termination_cache[instance] = False
-            with suppress(
-                Refused
-            ):  # An outage of EC2's API must not block a recovery whose agents all respond.
+            # An outage of EC2's API must not block a recovery whose agents all respond.
+            with suppress(Refused):
                 status = self._stack.services.instances.get_state_and_scheduled_stop(instance)
                 self._termination_cache[instance] = status.state == TERMINATED and not status.is_shutting_down
         return self._termination_cache.get(instance, False)

@@ -195,9 +195,8 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
         and not releases.can_copy_deleted_database(member.status.version)
         for member in affected
     ):
-        commands.insert(
-            0, "etcd-resize defragment"
-        )  # This writes the database to a new file of the same name.
+        # This writes the database to a new file of the same name.
+        commands.insert(0, "etcd-resize defragment")
     yield Problem(
         "deleted-files",
         f"{' and '.join(subjects)} {'was' if len(subjects) == 1 else 'were'} deleted. etcd still has the data, but"
