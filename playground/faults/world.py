@@ -186,11 +186,14 @@ class FaultWorld(World):
         return []
 
     def wait_for_injection_point(self, point: str) -> None:
-        """Wait up to a minute until the Lambda function has reached the named fault injection point in its code."""
+        """Wait until the Lambda function has reached the named fault injection point in its code.
+
+        A late point follows the replacement of all members, which takes more than a minute on a busy computer.
+        """
         wait_until(
             lambda: point in self.read_control_file("reached"),
             f"{self.stack}: the function has reached {point}",
-            60,
+            180,
         )
 
     @contextlib.contextmanager
