@@ -585,7 +585,8 @@ def _find_duplicate_or_misnamed_entries(document: dict[str, Any]) -> Iterator[st
         if (normal := posixpath.normpath(path)) != path:
             yield f"BaseUserData has the path {quote_value(path, 64)}, which Ignition refuses: write {normal}"
     for where, (key, entries) in lists.items():
-        names = [entry.get(key) for entry in entries]
+        # The check of the schema reports the values of other types.
+        names = [entry.get(key) for entry in entries if isinstance(entry.get(key), str | None)]
         for name in dict.fromkeys(name for name in names if not name or names.count(name) > 1):
             what = (
                 f"{quote_value(name, 64)} twice in {where}: keep one of them"

@@ -233,6 +233,18 @@ def test_a_replacement_without_a_source_replaces_nothing() -> None:
     assert render_merged_documents(base)[0] == json.dumps(base).encode()
 
 
+@pytest.mark.parametrize("name", [[], {}, ["a.service"]])
+def test_name_or_path_that_is_no_string_is_refused(name: object) -> None:
+    entries = [{"name": name}] * 2
+    for base in (
+        build_config_with_units(*entries),
+        build_config_with_units({"name": MEMBER_UNIT, "dropins": entries}),
+        {"ignition": {"version": "3.3.0"}, "storage": {"files": [{"path": name}] * 2}},
+    ):
+        with pytest.raises(InvalidRequest, match="string"):
+            render_merged_documents(base)
+
+
 IGNITION_KEYWORDS = (
     "ignition version config replace storage files links path contents source mode systemd units name dropins enabled"
     " mask passwd users 3.3.0 3.0.0 etcd-member.service etcd.service 1.conf /a /var/lib/etcd"
