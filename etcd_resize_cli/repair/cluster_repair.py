@@ -91,6 +91,9 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
     )
     for member_id, reason in removal_reasons.items():
+        # A slow leader may no longer count as healthy once it has stepped down, so a removal waits for the next run.
+        if situation.slowness.successor:
+            break
         if _describe_removal(situation.assessment, member_id).judge().is_unsafe:
             continue
         yield Repair(

@@ -77,7 +77,9 @@ def assess_slowness(assessment: Assessment) -> Slowness:
     has_fast_follower = any(
         member.is_serving and member.role == Role.VOTER and member not in delayed for member in followers
     )
-    if leader and (not leader.is_serving or has_slow_read(leader)):
+    # A silent leader that serves a follower in time is only hidden from the functions, and delays nobody.
+    is_leader_hidden = leader and not leader.is_responding and has_fast_follower
+    if leader and not is_leader_hidden and (not leader.is_serving or has_slow_read(leader)):
         waiting = delayed
     elif leader and is_short_of_resources(leader):
         waiting = [member for member in delayed if member in better]
