@@ -117,10 +117,18 @@ def test_commands_keep_the_quorum_and_the_advice_leads_out(shard: int) -> None:
 
 @pytest.mark.parametrize(
     ("size", "faults"),
-    [(5, [("hidden", 1), ("slow", 3)]), (4, [("added voter", 4), ("slow", 1), ("hidden", 2)])],
-    ids=["slow follower of a hidden leader", "foreign member beside a slow leader"],
+    [
+        (5, [("hidden", 1), ("slow", 3)]),
+        (4, [("added voter", 4), ("slow", 1), ("hidden", 2)]),
+        (5, [("hidden", 1), ("hidden", 2), ("cut", 2, 4)]),
+    ],
+    ids=[
+        "slow follower of a hidden leader",
+        "foreign member beside a slow leader",
+        "hidden leader and a hidden follower with a broken link",
+    ],
 )
-def test_advice_for_a_slow_and_a_hidden_member_is_not_refused(size: int, faults: Sequence[Fault]) -> None:
+def test_advice_is_not_refused_while_a_member_is_hidden(size: int, faults: Sequence[Fault]) -> None:
     with create_scenario(size=size) as scenario:
         for fault in faults:
             scenario.inject_fault(*fault)

@@ -224,6 +224,18 @@ def _is_departing(target: DesiredState, member: Member) -> bool:
     )
 
 
+def _list_departing_voters(target: DesiredState, view: ClusterView) -> list[Member]:
+    """Return the voters that are no longer desired, in the order of their removal: the unhealthy ones first.
+
+    A leader goes last in its group, even if it does not respond to the functions. Otherwise, another member that must
+    leave could win the election, and nothing shows whether an unhealthy one reaches all the members that stay.
+    """
+    return sorted(
+        (member for member in view.voters if _is_departing(target, member)),
+        key=lambda member: (member.health.serving, member == view.leader),
+    )
+
+
 def _plan_removal_or_refusal_for_duplicate_member(
     target: DesiredState, view: ClusterView
 ) -> tuple[Step, ...]:
@@ -371,9 +383,7 @@ def _plan_join(
         return ()
     if pending := wait_if_learner_pending(view):
         return (pending,)
-    if dead := [
-        member for member in view.voters if _is_departing(target, member) and not member.health.serving
-    ]:
+    if dead := [member for member in _list_departing_voters(target, view) if not member.health.serving]:
         return _plan_dead_member_removal(view, observed, progress, dead[0])
     return _plan_add_learner(target, view, observed, progress, new_members)
 
@@ -657,10 +667,7 @@ def _plan_voter_removals(
     All removals are checked in advance. The plan waits if the healthy voters would not be a quorum after each
     removal. It refuses to remove the last voter.
     """
-    departing = sorted(
-        (member for member in view.voters if _is_departing(target, member)),
-        key=lambda member: (member.health.serving, member == view.leader),
-    )
+    departing = _list_departing_voters(target, view)
     if not departing:
         return ()
     staying = [member for member in view.voters if member not in departing]

@@ -454,6 +454,12 @@ def test_reconciliation_waits_for_unhealthy_member_except_in_rollback() -> None:
 # --- replacing a dead member ---
 
 
+def test_leader_that_does_not_respond_is_removed_after_the_other_dead_members() -> None:
+    view = build_view(*(build_member(number, up=number > 2) for number in range(1, 6)))
+    goal = build_goal(8, 9, 3, 4, 5, added=5)
+    assert plan_steps(goal, view, SNAPSHOT_TAKEN, dead_for=DEAD_MEMBER_SECONDS) == ["remove m2 (2)"]
+
+
 def test_dead_member_is_removed_after_grace_period_and_snapshot_before_replacement() -> None:
     view = build_view(build_member(1), build_member(2, up=False), build_member(3))
     goal = build_goal(1, 9, 3, added=3)
