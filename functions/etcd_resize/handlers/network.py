@@ -122,16 +122,22 @@ def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
 
 
 def _is_new_stack(stack: str) -> bool:
-    """Return whether a stack is known to have no cluster yet, so that it cannot own any instance.
+    """Return whether a stack has no cluster yet, so that it cannot own any instance. Raise Refused if that is unknown.
 
-    A deleted stack of the same name may have left protected instances behind, which have the same tags. If
-    CloudFormation does not answer, the stack counts as an existing one, whose members must keep their network.
+    A deleted stack of the same name may have left protected instances behind, which have the same tags.
     """
+    return "Cluster" not in retry_while_refused(lambda: Stacks().list_resources(stack))
+
+
+def _may_have_members(stack: str, provider: str) -> bool:
+    """Return whether a stack may already have members, which must keep their network settings."""
+    if not retry_while_refused(lambda: NetworkInterfaces().has_member_instances(provider, stack)):
+        return False
     try:
-        return "Cluster" not in retry_while_refused(lambda: Stacks().list_resources(stack))
+        return not _is_new_stack(stack)
     except Refused as reason:
         logger.warning("cannot check whether the stack is new: %s", reason.full_message)
-        return False
+        return True
 
 
 def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
@@ -194,10 +200,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
         _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
     markers = properties["Markers"]
     if not physical_id:
-        has_members = retry_while_refused(
-            lambda: NetworkInterfaces().has_member_instances(properties["Provider"], request["StackId"])
-        )
-        is_new = not has_members or _is_new_stack(request["StackId"])
+        is_new = not _may_have_members(request["StackId"], properties["Provider"])
         physical_id = NEW_STACK_ID if is_new else LEGACY_ID_PREFIX + ",".join(markers)
         if is_new and not properties["PublicAddresses"]:
             _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])

@@ -10,6 +10,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
+from tests.support.fakes.network_defaults import FakeCloudFormation
 
 REFUSAL = r"^VpcId cannot be changed, .*: set VpcId=vpc-old and its subnets again"
 
@@ -45,6 +46,14 @@ def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
 ) -> None:
     fake_account(monkeypatch, vpcs, ["NetworkProvider"])
     assert network.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"
+
+
+def test_a_failed_lookup_is_not_reported_as_a_change_of_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_account(monkeypatch, {"vpc-old"}, [])
+    monkeypatch.setattr(network, "Stacks", lambda: FakeCloudFormation(refuses=True))
+    monkeypatch.setattr(network, "retry_while_refused", lambda call: call())
+    with pytest.raises(Refused, match="AccessDenied"):
+        network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
 
 
 def test_a_subnet_that_members_share_is_passed_to_lambda_once() -> None:
