@@ -83,23 +83,9 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
 
 def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
     """Yield the repairs that need a quorum: removing members, defragmenting, and renewing certificates."""
-    removal_reasons = {
-        member.id: f"{member.name} does not answer, and is not of this stack"
-        for member in find_removable_foreign_members(situation)
-    }
-    removal_reasons |= dict.fromkeys(
-        filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
-    )
-    for member_id, reason in removal_reasons.items():
-        # A slow leader may no longer count as healthy once it has stepped down, so a removal waits for the next run.
-        if situation.slowness.successor:
-            break
-        if _describe_removal(situation.assessment, member_id).judge().is_unsafe:
-            continue
-        yield Repair(
-            f"remove the member {member_id}, because {reason}",
-            partial(_remove_member_and_disarm_corrupt_alarm, account, stack, situation.assessment, member_id),
-        )
+    # A slow leader may no longer count as healthy once it has stepped down, so a removal waits for the next run.
+    if not situation.slowness.successor:
+        yield from _plan_member_removals(account, stack, situation)
     if any(REPAIR in finding.actions and not finding.obstacle for finding in check_database_space(situation)):
         yield Repair(
             "defragment the databases one after the other, and disarm the alarm NOSPACE",
@@ -109,6 +95,24 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         yield Repair(
             "renew the certificates",
             lambda: send_request(account, stack, RenewStackCertificates()),
+        )
+
+
+def _plan_member_removals(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
+    """Yield the safe removals of corrupt members, and of members that are dead and not of this stack."""
+    removal_reasons = {
+        member.id: f"{member.name} does not answer, and is not of this stack"
+        for member in find_removable_foreign_members(situation)
+    }
+    removal_reasons |= dict.fromkeys(
+        filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
+    )
+    for member_id, reason in removal_reasons.items():
+        if _describe_removal(situation.assessment, member_id).judge().is_unsafe:
+            continue
+        yield Repair(
+            f"remove the member {member_id}, because {reason}",
+            partial(_remove_member_and_disarm_corrupt_alarm, account, stack, situation.assessment, member_id),
         )
 
 

@@ -111,9 +111,9 @@ def disable_health_schedule(night: OnCallSession) -> None:
     night.world.playground.client("events").disable_rule(Name="night-etcd-health")
 
 
-def raise_alarm(night: OnCallSession, kind: int) -> None:
-    """Raise the etcd alarm with this number for the second member."""
-    member = next(member for member in night.world.read_cluster_view().members if member.name == "night-2")
+def raise_alarm(night: OnCallSession, kind: int, name: str = "night-2") -> None:
+    """Raise the etcd alarm with this number for a member."""
+    member = next(member for member in night.world.read_cluster_view().members if member.name == name)
     request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.ACTIVATE, memberID=member.id, alarm=kind)
     with create_client(night.world.endpoints[0], night.world.client_bundle(), timeout=5) as connection:
         connection.maintenancestub.Alarm(request, 5)
@@ -288,6 +288,24 @@ def test_commands_that_status_suggests_end_the_outage(
     assert re.fullmatch("; ".join(expected), "; ".join(commands)), commands
     night.world.wait_for_healthy_voters(3)
     night.set_alarms(alarms, "OK")
+
+
+@pytest.mark.long
+def test_slow_leader_steps_down_for_a_sound_member_before_a_corrupt_one_is_removed(
+    night: OnCallSession,
+) -> None:
+    """The removal cannot come first, because the reads that must prove its safety wait for the slow leader."""
+    view = night.world.read_cluster_view()
+    assert view.leader
+    corrupt, sound = (voter.name for voter in view.voters if voter != view.leader)
+    slow_down_leader_disk(night)
+    raise_alarm(night, 2, corrupt)
+    night.desk.run_commands(["! etcd-resize repair"], answers="night\n")
+    assert re.search(rf"^{sound} +leader", night.run_status(), re.MULTILINE)
+    # The volume is fast again after a restart, because strace exits with etcd.
+    night.desk.run_commands([f"etcd-resize restart {view.leader.name} || true"], answers="night\n")
+    assert night.follow_advice() == ["etcd-resize repair", f"etcd-resize replace {corrupt}"]
+    night.world.wait_for_healthy_voters(3)
 
 
 @pytest.mark.long

@@ -14,6 +14,9 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.fakes.health_reports import (
     SLOW_READ,
     UNREACHABLE,
+    build_health_report,
+    build_member,
+    build_problems,
     build_report,
     get_recommended_command,
 )
@@ -35,6 +38,20 @@ def test_slow_leader_steps_down_before_another_member_is_replaced() -> None:
     report = build_report(SLOW_READ, SLOW_READ, {"learner": True})
     commands = [problem.command for problem in diagnose_problems(parse_situation(report))]
     assert commands == ["etcd-resize repair", ""]
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+@pytest.mark.parametrize(("corrupt", "successor"), [("2", "3"), ("3", "2")])
+def test_slow_leader_does_not_step_down_for_a_corrupt_member(
+    corrupt: str, successor: str, *, has_quorum: bool
+) -> None:
+    members = [build_member(number, **(SLOW_READ if has_quorum else READ_TIMEOUT)) for number in (1, 2, 3)]
+    report = build_health_report(
+        *members, problems=build_problems("corrupt", corrupt), has_quorum=has_quorum, elected="1"
+    )
+    chosen = parse_situation(report).slowness.successor
+    assert chosen
+    assert chosen.id == successor
 
 
 @pytest.mark.parametrize(
