@@ -16,6 +16,8 @@ from etcd3 import etcdrpc
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.connection import Connection
+from etcd_resize.etcd.client.session import LEARNER_PROBE_TIMEOUT_SECONDS, LOADING_PROBE_TIMEOUT_SECONDS
 from etcd_resize.model.membership import (
     UNKNOWN_MEMBER_LABEL,
     ClusterView,
@@ -97,7 +99,8 @@ class RealBackend:
         return self._gateway
 
     def kill(self, name: str) -> None:
-        self.hand_made.get_member(name).kill()
+        added = (member for member in reversed(self._new_members) if member.name == name)
+        (next(added, None) or self.hand_made.get_member(name)).kill()
 
     def start_member(self, name: str, address: str, view: ClusterView) -> None:
         initial = {member.name or name: member.peer_urls[0] for member in view.members}
@@ -369,6 +372,29 @@ def test_new_members_serve_in_an_idle_cluster(real: RealBackend) -> None:
         real.start_member(name, address, gateway.observe_cluster())
         wait_until(partial(is_serving, gateway, name), f"{name} serves", timeout=15)
         remove_with_retries(gateway, get_member(gateway, name), real.wait_briefly)
+
+
+def test_learner_gets_long_requests_only_until_it_has_responded(
+    real: RealBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A request that outlasts a restart of etcd would hide a crash during the learner's probation."""
+    gateway, timeouts, read_status = real.start_cluster(1), list[float](), Connection.read_status
+
+    def record_timeout(
+        connection: Connection, timeout: float = 1.0, *, may_be_starting: bool = False
+    ) -> object:
+        timeouts.extend([timeout] if may_be_starting else [])
+        return read_status(connection, timeout, may_be_starting=may_be_starting)
+
+    monkeypatch.setattr(Connection, "read_status", record_timeout)
+    gateway.observe_cluster()
+    add_learner_with_retries(gateway, build_peer_url(real.addresses[1]), real.wait_briefly)
+    real.start_member("m2", real.addresses[1], gateway.observe_cluster())
+    wait_until(partial(is_serving, gateway, "m2"), "m2 serves", timeout=15)
+    assert set(timeouts) == {LOADING_PROBE_TIMEOUT_SECONDS}
+    real.kill("m2")
+    assert not is_serving(gateway, "m2")
+    assert timeouts[-1] == LEARNER_PROBE_TIMEOUT_SECONDS
 
 
 def test_alarm_is_reported_with_the_name_of_its_member(real: RealBackend) -> None:

@@ -173,6 +173,20 @@ def test_incoming_data_is_synced_to_disk_continuously(instance: FakeInstance) ->
     wait_until(lambda: instance.finished_connections > ended, "the program has ended")
 
 
+def test_file_of_an_interrupted_transfer_is_not_synced(instance: FakeInstance) -> None:
+    (instance.folder / "state").write_text("ready 3.6.17\n")
+    written, part = instance.folder.parent / "written", instance.data / "member/snap/tmp123"
+    instance.stub_command("sync", f'echo "$*" >>{written}')
+    instance.stub_command("journalctl", "echo ready to serve client requests")
+    part.parent.mkdir(parents=True)
+    part.touch()
+    os.utime(part, (0, 0))
+    ended = instance.finished_connections
+    agent.AgentClient().send_command(IDENTITY, agent.build_start_command())
+    wait_until(lambda: instance.finished_connections > ended, "the program has ended")
+    assert not written.exists()
+
+
 def test_etcd_does_not_start_after_its_data_disappeared(instance: FakeInstance) -> None:
     """After an instance is stopped and started, a volume may be unmounted, or an instance store may be empty."""
     (instance.folder / "state").write_text("ready 3.6.17\n")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Overtaken, Refused, Unanswered
 from etcd_resize.etcd.proxy_client import ProxyClient
-from etcd_resize.model.membership import Member
+from etcd_resize.model.membership import Health, Identity, Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.etcd import FakeGateway
@@ -39,6 +40,34 @@ def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyP
     )
     assert len(poll_times) < 300
     assert poll_times[-1] < arrived + 2
+
+
+def test_next_instance_is_not_polled_while_a_learner_loads_but_again_before_it_is_added(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, serves_at = FakeStack(), list[float]()
+    members = [*world.create_cluster(1), world.launch_member("etcd-2"), world.launch_member("etcd-3")]
+    get_health, get_statuses = world.etcd.get_health, world.get_statuses
+
+    def delay_first_learner_for_a_minute(member: Member) -> Health:
+        if member.is_learner and member.started:
+            serves_at.append(world.clock.now + 60)
+            if world.clock.now < serves_at[0]:
+                return Health(serving=False)
+        return get_health(member)
+
+    def record_polls(identities: Collection[Identity]) -> object:
+        world.etcd.history += [f"poll {identity.name}" for identity in identities if serves_at]
+        return get_statuses(identities)
+
+    monkeypatch.setattr(world.etcd, "get_health", delay_first_learner_for_a_minute)
+    monkeypatch.setattr(world, "get_statuses", record_polls)
+    world.reconcile(members)
+    history = world.etcd.history
+    promotion = history.index("promote etcd-2")
+    assert history[:promotion].count("poll etcd-2") > 50
+    assert history[:promotion].count("poll etcd-3") <= 1
+    assert history[promotion + 1] == "poll etcd-3"
 
 
 def test_overtaken_event_takes_no_further_step_even_if_that_step_stores_nothing() -> None:

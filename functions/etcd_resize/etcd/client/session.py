@@ -44,8 +44,10 @@ from etcd_resize.model.split_brain import choose_reference_probe, list_outsiders
 
 _T = TypeVar("_T")
 LEARNER_PROBE_TIMEOUT_SECONDS = 0.3
-"""How long a learner may take to respond. While a learner is joining, its port is open, but requests get no
-response."""
+"""How long a learner may take to respond. This is shorter than a restart of its etcd, so no crash goes unnoticed."""
+LOADING_PROBE_TIMEOUT_SECONDS = 1.0
+"""How long to wait for a learner's first response. While it loads its data, its port is open, and it answers a waiting
+request as soon as it is ready. One long request therefore costs less than several short ones, and is no slower."""
 WAKE_INTERVAL_SECONDS = 1.0
 """The minimum interval between two attempts to wake unhealthy members."""
 TOKEN_PROPAGATION_SECONDS = 0.2
@@ -225,7 +227,10 @@ class ClusterSession:
         """Probe one endpoint. Return the result, or a short reason why the endpoint did not respond."""
         connection = self._get_connection(url)
         is_learner = url in self._learner_urls
-        timeout = LEARNER_PROBE_TIMEOUT_SECONDS if is_learner else PROBE_TIMEOUT_SECONDS
+        timeout = PROBE_TIMEOUT_SECONDS
+        if is_learner:
+            has_responded = url in self._member_id_by_url
+            timeout = LEARNER_PROBE_TIMEOUT_SECONDS if has_responded else LOADING_PROBE_TIMEOUT_SECONDS
         try:
             status = connection.read_status(timeout, may_be_starting=is_learner)
         except grpc.RpcError as status_error:

@@ -11,16 +11,26 @@ MAX_POLLS=200
 POLLS_AFTER_SNAPSHOT=2
 KIB_PER_EXTRA_POLL=200000
 FLUSH_INTERVAL_SECONDS=0.1
+# How often a file is flushed before its age is checked again, which takes several processes.
+FLUSHES_PER_CHECK=20
 
 # Flush the part of the cluster's data that has arrived, and fail if none is arriving.
 #
 # etcd would flush a large database only when it has all of it, and every other write to the disk would wait.
 flush_incoming_snapshot() {
-    local file
-    file=$(find "$DATA/member/snap" -name 'tmp*' -mmin -1 2>/dev/null | head -n 1)
-    [ -n "$file" ] || return
-    sync -d "$file" 2>/dev/null
-    sleep "$FLUSH_INTERVAL_SECONDS"
+    local file flushes=0
+    for file in "$DATA"/member/snap/tmp*; do
+        # An interrupted transfer leaves its file behind.
+        if [ -e "$file" ] && [ -n "$(find "$file" -mmin -1 2>/dev/null)" ]; then
+            mark_new_data
+            while [ -e "$file" ] && [ $((flushes += 1)) -le "$FLUSHES_PER_CHECK" ]; do
+                sync -d "$file" 2>/dev/null
+                sleep "$FLUSH_INTERVAL_SECONDS"
+            done
+            return 0
+        fi
+    done
+    return 1
 }
 
 # Print the size of the database in KiB, or nothing if it is unknown.
