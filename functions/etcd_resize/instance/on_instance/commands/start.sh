@@ -19,7 +19,7 @@ FLUSHES_PER_CHECK=20
 # etcd would flush a large database only when it has all of it, and every other write to the disk would wait.
 flush_incoming_snapshot() {
     local file flushes=0
-    for file in "$DATA"/member/snap/tmp*; do
+    for file in "$DATA/member/snap/tmp"*; do
         # An interrupted transfer leaves its file behind.
         if [ -e "$file" ] && [ -n "$(find "$file" -mmin -1 2>/dev/null)" ]; then
             mark_new_data
