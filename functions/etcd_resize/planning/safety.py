@@ -170,8 +170,8 @@ def choose_successor(
     """Choose the candidate that should take over the leadership, or return None if none of them safely can.
 
     The successor must reach a majority now, and after each removal of a member in ``leaving``. The best one reaches
-    the most other followers, and has applied the most entries. A corrupt member never leads, because it would send its
-    data to any member that falls behind.
+    the most other followers, and has applied the most entries. A corrupt member is never chosen, because a leader
+    sends its data to any member that falls behind.
     """
     links, leader = assessment.report.links, assessment.leader
     if links and leader:  # A member that serves reaches the leader, even if only one of the two can connect.

@@ -324,14 +324,12 @@ class ClusterReconciler:
         now = self._services.clock.monotonic()
         is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
         # The status of a ready instance matters only when it is about to join, and so not while a learner is loading.
-        is_loading = self._last_view and not all(
-            learner.health.serving for learner in self._last_view.learners
-        )
+        learners = self._last_view.learners if self._last_view else ()
+        joining_count = MAX_PENDING_JOINS if all(learner.health.serving for learner in learners) else 1
         identities = [
             candidate
             for number, candidate in enumerate(self._pending_members)
-            if number < (1 if is_loading else MAX_PENDING_JOINS)
-            or self.executor.statuses[candidate].state != READY
+            if number < joining_count or self.executor.statuses[candidate].state != READY
         ]
         view = self._read_view_and_verify_cluster_id(gateway, identities if is_poll_due else ())
         # A member can be replaced without a change of the settings, and then no preflight check has compared it.
