@@ -9,6 +9,7 @@ from pathlib import Path
 from playground.client.local import Playground
 from scripts import prepack
 from scripts.interface import files
+from scripts.release import read_version
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,8 @@ def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltR
     # Use tar, because Python 3.12 wants the argument `filter` for extractall, and Debian 12's Python 3.11.2 lacks it.
     subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
     template, build = str(folder / "template.yaml"), folder / "build"
+    if number == read_version():
+        _lower_release_number(folder / "template.yaml", number)
     playground.run_command(
         "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
     )
@@ -34,3 +37,18 @@ def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltR
         # The release's `make build` does this too, so that sam need not zip the layers for each deployment.
         prepack.zip_code_and_convert_templates_to_json(build / "template.yaml")
     return BuiltRelease(number, folder, build / "template.yaml", playground)
+
+
+def _lower_release_number(template: Path, number: str) -> None:
+    """Give a release's template a number just below its own, such as 0.8.9999 for 0.9.0.
+
+    The checkout keeps the number of the last release until the next one is made. With equal numbers, an update to the
+    checkout would leave the resource ``Settings`` unchanged, whereas every real update to a new release changes it.
+    """
+    major, minor, patch = map(int, number.split("."))
+    lower = (
+        (major, minor, patch - 1) if patch else (major, minor - 1, 9999) if minor else (major - 1, 9999, 9999)
+    )
+    text, original = template.read_text(encoding="utf-8"), f" Release: {number}"
+    assert text.count(original) == 1
+    template.write_text(text.replace(original, f" Release: {'.'.join(map(str, lower))}"), encoding="utf-8")
