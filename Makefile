@@ -91,13 +91,13 @@ $(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
 .tools/system/stamp: requirements/dev.txt
 
 # The progress that `make tools` prints. It does not install the other environments.
+ifeq ($(filter build test-unit,$(MAKECMDGOALS)),)
 .venv/stamp: PROGRESS = 1 of 5, 
-ifneq ($(MAKECMDGOALS),build)
 .tools/sam/stamp: PROGRESS = 2 of 5, 
-endif
 .tools/cloud/stamp: PROGRESS = 3 of 5, 
 .tools/aws/stamp: PROGRESS = 4 of 5, 
 .tools/etcd/stamp: PROGRESS = 5 of 5, 
+endif
 
 # Every environment uses the Python that bootstrap.sh found, except .tools/system.
 INTERPRETER = "$$(cat .tools/python)"
@@ -187,7 +187,8 @@ costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cl
 # ---- tests and checks ----
 
 # The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
-# etcd version or root for container machines. The summary lists the skipped tests.
+# etcd version or root for container machines. The summary lists the skipped tests. Each target installs the tools that
+# its tests need, so that it also works as the first command in a fresh clone.
 WORKERS := 2
 TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
 
@@ -211,7 +212,7 @@ test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and 
 		-k "($(SYSTEM_TESTS)) and not ($(NOT_SYSTEM_TESTS))"
 
 .PHONY: test-ci
-test-ci: tools ## run one test of each kind that needs root or validators, or is slow
+test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
 	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
@@ -222,13 +223,14 @@ test-long: tools ## run the remaining tests before a release, with more Hypothes
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 
+# The tests of the IAM policies import the playground's policy evaluator from .tools/cloud.
 .PHONY: test-unit
-test-unit: .venv/stamp ## run the tests that need no etcd, no sam and no network
+test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no sam and no network
 	$(TEST) -m "not integration and not stack and not artifact and not ci and not long"
 
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
-	@-$(MAKE) --keep-going etcd-versions
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes client-libraries
 	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 

@@ -110,6 +110,7 @@ def generate_text(generator: random.Random) -> str:
     return "".join(generator.choices(FRAGMENTS, k=generator.randint(0, 5)))
 
 
+@pytest.mark.integration
 def test_sam_reads_the_same_from_each_file_that_we_accept(tmp_path: Path) -> None:
     environments: list[Environment] = []
     for name, text in (("a.toml", TOML), ("crlf.toml", TOML.replace("\n", "\r\n")), ("a.yaml", YAML)):
@@ -131,6 +132,7 @@ def test_sam_reads_the_same_from_each_file_that_we_accept(tmp_path: Path) -> Non
         assert read_settings(environment) == expected, environment
 
 
+@pytest.mark.integration
 def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
     generator = random.Random(82)  # noqa: S311 - it generates test data
     usual = [
