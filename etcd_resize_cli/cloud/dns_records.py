@@ -35,13 +35,16 @@ class DomainRecords:
     def plan_changes(self, report: HealthReport) -> RecordChanges:
         """Return the changes after which the names lead to the stack's voters.
 
-        If the voters are unknown, nothing is deleted, and every member that no recovery has abandoned counts as one.
+        If the voters are unknown, nothing is deleted. A member then counts as a voter, unless a recovery has abandoned
+        it, or etcd or the stored state shows that it has left. After a late rollback, the stack has only such members.
         """
         if report.recovering:
             return RecordChanges()
         names = [member.name for member in self.members]
         if not (report.has_quorum and report.members):
             addresses = {member.address for member in self.members if member.name not in report.abandoned}
+            if listed := report.members or report.managed:
+                addresses &= {member.address for member in listed}
             return replace(
                 plan_record_changes(self.members, self.records, addresses, names, tls=self.tls), obsolete=()
             )

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.report import HealthReport, ReportedMember
+from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize.planning.dns import RecordChanges, build_dns_records
 from etcd_resize_cli.cloud import dns_records
 from etcd_resize_cli.cloud.stacks import Stack
@@ -21,6 +21,8 @@ FIRST, SECOND, THIRD = (
     MemberNames("Z1", DOMAIN, f"etcd-{number}", "blue", f"10.0.0.{number}") for number in (1, 2, 3)
 )
 OTHER_SECOND = replace(SECOND, marker="green", address="10.0.0.12")
+STRANDED = (replace(FIRST, marker="green", address="10.0.0.11"), OTHER_SECOND)
+"""The voters after a rollback that could not bring the stack's members back."""
 
 
 def build_report(*voters: MemberNames) -> HealthReport:
@@ -74,6 +76,32 @@ def test_records_of_a_removed_member_are_deleted_only_if_the_voters_are_known(le
 def test_predecessor_that_still_votes_after_a_failed_update_keeps_its_records() -> None:
     report = build_report(FIRST, SECOND, OTHER_SECOND)
     assert describe(plan_changes([FIRST, SECOND, OTHER_SECOND], report)) == ""
+
+
+@pytest.mark.parametrize(
+    "report",
+    [
+        replace(build_report(*STRANDED), dns_names=STRANDED),
+        replace(build_report(*STRANDED), has_quorum=False),
+        HealthReport(managed=tuple(StoredMember(member.name, member.address, "") for member in STRANDED)),
+    ],
+    ids=["quorum", "no quorum", "no answer"],
+)
+def test_members_that_have_not_rejoined_in_a_rollback_are_not_published(report: HealthReport) -> None:
+    assert describe(plan_changes(STRANDED, report)) == ""
+
+
+@pytest.mark.parametrize("has_successor_joined", [False, True])
+def test_records_lead_to_a_voter_if_two_members_have_the_same_set_identifier(
+    *, has_successor_joined: bool
+) -> None:
+    """The member that replaces a stranded voter gets the same marker, because the rollback has reverted it."""
+    stranded = replace(SECOND, address="10.0.0.22")
+    voter, other = (SECOND, stranded) if has_successor_joined else (stranded, SECOND)
+    report = replace(build_report(FIRST, voter), dns_names=(stranded, FIRST, SECOND))
+    assert describe(plan_changes([FIRST, voter], report)) == ""
+    changes = plan_changes([FIRST, other], report)
+    assert (changes.wrong, changes.obsolete) == (tuple(build_dns_records(voter, tls=True)[:2]), ())
 
 
 @pytest.mark.parametrize(
