@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from botocore.exceptions import BotoCoreError, ClientError
+
 from etcd_resize.etcd import published, releases
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.health.assessment import assess_cluster
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.deployment import replacement
@@ -30,6 +34,19 @@ def check_no_custom_etcd_source(stack: Stack) -> None:
                 f"{name} takes precedence over EtcdVersion: run etcd-resize replace --all {name}=… with the next"
                 f" release on your mirror, or first etcd-resize deploy '{name}=\"\"'"
             )
+
+
+def are_all_voters_stranded(account: Account, stack: Stack) -> bool:
+    """Return whether a late rollback is known to have left the stack without any of the cluster's voters.
+
+    Without a health report, the result is False, and ``status`` advises the replacement later.
+    """
+    try:
+        voters = assess_cluster(fetch_health_report(account, stack)).voters
+    except (BotoCoreError, ClientError, CommandError) as error:
+        denials.dismiss(error)
+        return False
+    return any(voter.is_own for voter in voters) and not any(voter.is_wanted for voter in voters)
 
 
 def check_v2_api_unused(

@@ -46,13 +46,20 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     if not upgrade_path:
         changer.echo(f"{name} runs etcd {current} already.")
-        if releases.find_version_conflict(stack.parameters.get("EtcdVersion", "").strip(), [current]):
+        is_stranded = upgrade_checks.are_all_voters_stranded(account, stack)
+        if is_stranded or releases.find_version_conflict(
+            stack.parameters.get("EtcdVersion", "").strip(), [current]
+        ):
             requested = arguments.versions[-1] if arguments.versions else current
             version = upgrade_checks.append_checksum_to_version_if_needed(
                 account, stack, requested, changer.echo
             )
+            changed = {"EtcdVersion": version}
             plan = "A new member could not join with the stack's EtcdVersion, so only that parameter changes."
-            changer.update(stack, {"EtcdVersion": version}, plan=plan)
+            if is_stranded:
+                changed |= replacement.build_replacement_parameters(account, stack, ())
+                plan = "A rollback has taken the running members out of the stack, so they are all replaced."
+            changer.update(stack, changed, plan=plan)
         return 0
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
     upgrade_path = [

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import ClientError
 
 from etcd_resize.etcd import releases
 from etcd_resize_cli.__main__ import build_parser
@@ -15,6 +17,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import replacement, upgrade_checks
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import upgrade as upgrade_command
+from tests.support.fakes.health_reports import build_health_report, build_member, build_problems
 
 CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
 CHECKSUMS_URL = "https://github.com/etcd-io/etcd/releases/download/v3.7.99/SHA256SUMS"
@@ -28,6 +31,12 @@ def _github(monkeypatch: pytest.MonkeyPatch) -> None:
     )
     monkeypatch.setattr(upgrade_checks.published, "fetch_newer_releases", lambda _: {"3.7.99": CHECKSUMS})
     monkeypatch.setattr(replacement, "get_cpu_architecture", lambda *_: "arm64")
+
+
+@pytest.fixture(autouse=True)
+def _health_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the health function return an empty report."""
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: parse_report({}))
 
 
 def run_upgrade(
@@ -106,6 +115,21 @@ def test_without_a_newer_release_the_newest_known_one_is_chosen(monkeypatch: pyt
     monkeypatch.setattr(upgrade_checks.published, "fetch_newer_releases", lambda _: {})
     assert upgrade_checks.find_newest_patch_release("3.6.5") == releases.DEFAULT_VERSION
     assert run_upgrade(monkeypatch, "upgrade") == ([], ["etcd runs etcd 3.7.4 already."])
+
+
+@pytest.mark.parametrize(("stranded", "versions"), [("123", ["3.7.4"]), ("12", []), ("", [])])
+def test_repeated_upgrade_replaces_the_members_only_if_the_stack_has_none_of_them(
+    stranded: str, versions: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    health = build_health_report(*map(build_member, (1, 2, 3)), problems=build_problems("ghost", *stranded))
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: parse_report(health))
+    assert run_upgrade(monkeypatch, "upgrade 3.7.4")[0] == versions
+
+
+def test_repeated_upgrade_needs_no_health_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    throttled = ClientError({"Error": {"Code": "TooManyRequestsException"}}, "Invoke")
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", Mock(side_effect=throttled))
+    assert run_upgrade(monkeypatch, "upgrade 3.7.4") == ([], ["etcd runs etcd 3.7.4 already."])
 
 
 @pytest.mark.parametrize("mirror", ["EtcdRelease", "EtcdImage"])
