@@ -97,6 +97,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from members.check_slow_leader(situation)
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
+    yield from members.check_incomplete_rollback(situation)
     yield from members.check_join_obstacles(situation)
     replacements = members.check_members_to_replace(situation)
     yield from (divergence.warn_of_unverified_data(finding, situation) for finding in replacements)

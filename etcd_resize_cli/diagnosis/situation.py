@@ -72,6 +72,8 @@ class Situation:
     """The instances that have the stack's tag, but do not belong to it. They must never be changed."""
     console_failures: Mapping[str, str] = field(default_factory=dict)
     """The failure that the console of each silent instance shows, by the name of its member."""
+    recorded_version: str = ""
+    """The stack's output ``EtcdVersion``, which is the version of etcd at the last successful reconciliation."""
 
     @property
     def displayed_instances(self) -> list[MemberInstance]:

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
+from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import SPLIT_PROBLEM, compute_quorum_size
 from etcd_resize.model.text import format_command
@@ -172,12 +173,15 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         ]
     if situation.assessment.unsaved_members or situation.assessment.needs_choice_of_data:
         futile = [member for member in futile if not member.divergence]
-    if members := [member for member in futile if member.is_wanted]:
+    members, displaced = [member for member in futile if member.is_wanted], _list_displaced_names(situation)
+    if any(member.role != Role.ABSENT or member.name not in displaced for member in members):
         # A slow member that keeps new ones from joining must go in the same update.
         slow = [
             member for member in find_members_that_block_joins(situation) if member in situation.slowness.slow
         ]
-        names = tuple(sorted({member.name for member in (*members, *slow) if member.is_wanted}))
+        names = tuple(
+            sorted({member.name for member in (*members, *slow) if member.is_wanted} | {*displaced})
+        )
         lacks_memory = any(member.cause and member.cause.kind == "out-of-memory" for member in members)
         action = Replace(
             names, sizing.suggest_larger_instance_type(situation.parameters) if lacks_memory else ()
@@ -195,12 +199,56 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         yield Finding("stray", text, remedy, (action,), members=names)
 
 
+def _list_stranded_voters(situation: Situation) -> list[AssessedMember]:
+    """Return the voters that a failed update has added, and that the stack no longer has."""
+    if situation.is_changing or situation.report.recovering or not situation.report.members:
+        return []
+    return [voter for voter in situation.assessment.voters if voter.is_own and not voter.is_wanted]
+
+
+def _list_displaced_names(situation: Situation) -> list[str]:
+    """Return the names of the stack's members that have left the cluster, while their successors still vote."""
+    names = {voter.name for voter in _list_stranded_voters(situation)}
+    names -= {voter.name for voter in situation.assessment.voters if voter.is_wanted}
+    return sorted(names.intersection(situation.stack_members))
+
+
+def check_incomplete_rollback(situation: Situation) -> Iterator[Finding]:
+    """Report a replacement or an upgrade that has failed too late for a rollback to bring all members back.
+
+    The cluster now depends on members that the stack no longer has. CloudFormation cannot adopt their instances, so
+    the way out is another replacement, with settings that let its members join.
+    """
+    if not (displaced := _list_displaced_names(situation)):
+        return
+    stranded = _list_stranded_voters(situation)
+    versions = ", ".join(sorted({voter.reported.version for voter in stranded} - {""}))
+    version_text = f" with etcd {versions}" if versions else ""
+    labels = ", ".join(f"{voter.name} at {voter.address}" for voter in stranded)
+    text = (
+        f"an update has failed after it had replaced {', '.join(displaced)}, and the previous members have not"
+        f" rejoined. The cluster keeps the new members{version_text} ({labels}), although the stack no longer has them"
+    )
+    remedy = (
+        "do not terminate their instances, because they hold the data. Let another update replace them, and then run"
+        f" {REPAIR_COMMAND} to delete their instances"
+    )
+    corrections = (obstacle.actions for obstacle in check_join_obstacles(situation) if obstacle.actions)
+    actions = next(corrections, (suggest_reconciliation(situation),))
+    yield Finding("ghost", text, remedy, actions, members=tuple(voter.name for voter in stranded))
+
+
 def check_leftover_members(situation: Situation) -> Iterator[Finding]:
-    """Report the members that a failed update has left in etcd or in the stored state.
+    """Report the members that a failed update has left in etcd or in the stored state, and that are not needed.
 
     The stack does not have these members, so no command can name them.
     """
-    leftovers = [member for member in situation.assessment.members if member.is_own and not member.is_wanted]
+    needed = _list_stranded_voters(situation) if _list_displaced_names(situation) else []
+    leftovers = [
+        member
+        for member in situation.assessment.members
+        if member.is_own and not member.is_wanted and member not in needed
+    ]
     if leftovers and situation.report.members and not situation.is_changing:
         sentences = [
             f"{member.name} is no member, but the stored state still lists it"
@@ -219,11 +267,13 @@ def check_leftover_members(situation: Situation) -> Iterator[Finding]:
 def suggest_reconciliation(situation: Situation) -> Replace:
     """Return the smallest replacement that makes the stack reconcile etcd's membership.
 
-    It replaces a single member, preferably not the leader. If the stack has no member to keep, it replaces all.
+    It replaces the members that a failed update has displaced, or else a single member, preferably not the leader.
+    If the stack has no member to keep, it replaces all.
     """
     assessment = situation.assessment
     if wanted := [voter for voter in assessment.voters if voter.is_wanted]:
-        return Replace((min(wanted, key=lambda voter: voter == assessment.leader).name,))
+        follower = min(wanted, key=lambda voter: voter == assessment.leader)
+        return Replace(tuple(_list_displaced_names(situation)) or (follower.name,))
     size = max((member.db_size for member in situation.report.members), default=0)
     return Replace(parameters=sizing.suggest_larger_quota(situation.parameters, size))
 
@@ -278,13 +328,18 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
     """Report the settings with which a new member could not join.
 
     The functions of release 0.8 and earlier do not report these, so an outdated ``EtcdVersion`` is also detected
-    here. It returns from a file of parameters, or when an upgrade fails after the old members have left.
+    here. It returns from a file of parameters, or when an upgrade fails after the old members have left. Such an
+    upgrade can also leave the recorded version outdated, which new members get if no parameter selects one.
     """
     if problems := situation.report.select_problems("join"):
         yield from (Finding.from_problem(problem, Severity.WARNING) for problem in problems)
         return
-    configured = releases.parse_version(situation.parameters.get("EtcdVersion", ""))
-    versions = {member.reported.version for member in situation.assessment.members if member.is_own} - {""}
+    parameters = situation.parameters
+    is_selected = any(parameters.get(name) for name in ("EtcdVersion", "EtcdRelease", "EtcdImage"))
+    configured = releases.parse_version(
+        parameters.get("EtcdVersion", "") if is_selected else situation.recorded_version
+    )
+    versions = {member.version for member in situation.report.members} - {""}
     lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")
     running = releases.parse_version(lowest)
     if configured and running and running[:2] > configured[:2]:

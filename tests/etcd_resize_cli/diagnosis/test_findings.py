@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -58,6 +59,67 @@ def test_members_left_by_late_rollback_are_replaced_with_sufficient_quota() -> N
         )
         parameters = {"QuotaBackendBytes": str(GIB // 2), "VolumeSize": "20"}
         assert get_recommended_command(health, parameters=parameters) == f"etcd-resize replace --all{options}"
+
+
+def build_report_after_late_rollback(*previous: int, stored: Sequence[int] = ()) -> dict[str, Any]:
+    """Build a report with three stranded voters of etcd 3.7, beside the ``previous`` members that still vote.
+
+    The stored state also lists the members in ``stored``, which have left.
+    """
+    stranded = [
+        build_member(10 + number, name=f"etcd-{number}", version="3.7.4", leader=number == 1)
+        for number in (1, 2, 3)
+    ]
+    health = build_health_report(
+        *(build_member(number, leader=False) for number in previous),
+        *stranded,
+        problems=build_problems("ghost", *(member["id"] for member in stranded)),
+    )
+    health["managed"] = [health["managed"][number - 1] for number in (*previous, *stored)] + [
+        {"name": f"etcd-{number}", "address": f"10.0.0.1{number}", "instance": f"i-1{number}"}
+        for number in (1, 2, 3)
+    ]
+    return health
+
+
+@pytest.mark.parametrize("stored", [(), (1, 2, 3)], ids=["response lost", "cancelled"])
+@pytest.mark.parametrize(
+    ("parameters", "recorded_version", "command"),
+    [
+        ({"EtcdVersion": "3.6.17"}, "3.7.4", "upgrade 3.7.4"),
+        ({"EtcdVersion": ""}, "3.6.17", "upgrade 3.7.4"),
+        ({"EtcdVersion": ""}, "3.7.4", "replace --all"),
+        ({"EtcdVersion": "3.7.4"}, "3.6.17", "replace --all"),
+        ({"EtcdRelease": "https://mirror.example/etcd.tar.gz"}, "3.6.17", "replace --all"),
+    ],
+)
+def test_only_voters_are_not_said_to_be_superfluous_after_a_late_rollback(
+    stored: Sequence[int], parameters: dict[str, str], recorded_version: str, command: str
+) -> None:
+    situation = parse_situation(
+        build_report_after_late_rollback(stored=stored),
+        parameters={"ClusterSize": "3", "QuotaBackendBytes": str(2 * GIB), **parameters},
+        recorded_version=recorded_version,
+    )
+    first, *others = diagnose_problems(situation)
+    assert first.text.startswith("an update has failed after it had replaced etcd-1, etcd-2, etcd-3,")
+    assert "with etcd 3.7.4 (etcd-1 at 10.0.0.11, " in first.text
+    assert first.command == f"etcd-resize {command}"
+    assert {finding.kind for finding in others} <= {"outdated"}
+
+
+@pytest.mark.parametrize("stored", [(), (1, 2)], ids=["response lost", "cancelled"])
+def test_members_that_have_not_rejoined_in_a_rollback_are_replaced(stored: Sequence[int]) -> None:
+    health = build_report_after_late_rollback(3, stored=stored)
+    parameters = {"ClusterSize": "3", "EtcdVersion": "3.6.17"}
+    (finding,) = diagnose_problems(parse_situation(health, parameters=parameters))
+    assert "after it had replaced etcd-1, etcd-2, and the previous members have not rejoined" in finding.text
+    assert finding.command == "etcd-resize replace etcd-1 etcd-2"
+
+
+def test_new_members_are_superfluous_if_all_previous_ones_still_vote() -> None:
+    (finding,) = diagnose_problems(parse_situation(build_report_after_late_rollback(1, 2, 3)))
+    assert finding.text.startswith("etcd-1 (b) should have left the cluster")
 
 
 def test_a_healthy_cluster_needs_no_command() -> None:
