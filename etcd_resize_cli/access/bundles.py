@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import yaml
 
 from etcd_resize.model.text import escape_text
+from etcd_resize_cli import formatting
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.errors import CommandError
 
@@ -120,6 +121,12 @@ class FolderStore:
             else f". Copy them to {self.install_path} on the client's machine"
         )
         return f"The files are in {self.path}{copy}."
+
+
+def format_connection_details(endpoints: str, folder: Path) -> list[str]:
+    """Return a table of the endpoints and the certificate files, which any program needs in some form."""
+    paths = _build_certificate_path_settings(("CA certificate", "Client certificate", "Private key"), folder)
+    return formatting.format_table([("Endpoints", endpoints), *paths.items()])
 
 
 def format_patroni_settings(

@@ -172,7 +172,10 @@ class Application:
 
 
 def _issue_certificate_and_print_settings(application: Application, arguments: Namespace) -> None:
-    """Issue or renew a certificate, and print the application's settings for Patroni or kubeadm."""
+    """Issue or renew a certificate, and print the application's settings.
+
+    Scripts copy stdout into the configuration of Patroni or kubeadm, so the details for other programs go to stderr.
+    """
     action, name = arguments.action, application.name
     endpoints = get_endpoints_and_warn_about_addresses(application.stack)
     check_response = application.dry_run_certificate_issuance(
@@ -193,6 +196,13 @@ def _issue_certificate_and_print_settings(application: Application, arguments: N
     else:
         authentication = check_response.get("Authentication", "unknown")  # Release 0.6 does not report it.
         notes += _build_password_required_notes(name, authentication)
+        notes += [
+            "",
+            *bundles.format_connection_details(endpoints, store.install_path),
+            "",
+            "Any program can connect with these values. For the form of the endpoints, see etcd-resize help clients.",
+            "The YAML on the standard output is for Patroni.",
+        ]
         user = name if authentication == "enabled" and name != SHARED_CLIENT_NAME else ""
         settings = bundles.format_patroni_settings(
             endpoints, application.stack.outputs.get("Domain", ""), store.install_path, user

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +16,7 @@ import yaml
 from etcd_resize.maintenance import client_certificates as applications
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.access.bundles import FolderStore
+from etcd_resize_cli.access.bundles import FolderStore, format_patroni_settings
 from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import command_history
@@ -74,6 +75,22 @@ def write_files(folder: str, files: dict[str, str]) -> None:
 
 def read_files(folder: str) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.suffix == ".pem"}
+
+
+@pytest.mark.usefixtures("world")
+def test_details_for_other_programs_stay_out_of_the_settings_for_patroni(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert run("client add orders --folder files") == 0
+    printed, folder = capsys.readouterr(), Path("files").absolute()
+    assert printed.out.splitlines() == [*format_patroni_settings("https://a.internal:2379", "", folder)]
+    assert dict(re.findall(r"^ *(\w[\w ]*?)  +(\S+)$", printed.err, re.MULTILINE)) == {
+        "Endpoints": "https://a.internal:2379",
+        "CA certificate": str(folder / "ca.pem"),
+        "Client certificate": str(folder / "client.pem"),
+        "Private key": str(folder / "client-key.pem"),
+    }
+    assert sorted(read_files("files")) == ["ca.pem", "client-key.pem", "client.pem"]
 
 
 FOREIGN_FILES: dict[str, tuple[Callable[[TlsCluster, dict[str, str]], dict[str, str]], str]] = {
