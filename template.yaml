@@ -1077,6 +1077,9 @@ Resources:
       Timeout: 150
       Role: !GetAtt NetworkRole.Arn
       LoggingConfig: {LogGroup: !Ref NetworkLog}
+      Environment:
+        Variables:
+          BUCKET: !Ref Snapshots
       Events:
         Awake: # Keeps the function active. After weeks without an invocation, the first one would fail.
           Type: Schedule
@@ -1107,6 +1110,16 @@ Resources:
               - Effect: Allow
                 Action: [logs:CreateLogStream, logs:PutLogEvents]
                 Resource: !GetAtt NetworkLog.Arn
+        - PolicyName: state # To keep the DNS records of a member that may still vote.
+          PolicyDocument:
+            Version: '2012-10-17'
+            Statement:
+              - Effect: Allow
+                Action: s3:GetObject
+                Resource: !Sub ${Snapshots.Arn}/*/stacks/*
+              - Effect: Allow
+                Action: s3:ListBucket
+                Resource: !GetAtt Snapshots.Arn
         - PolicyName: network
           PolicyDocument:
             Version: '2012-10-17'
@@ -1654,6 +1667,7 @@ Resources:
         RefreshDays: !Ref RefreshDays
         RefreshHour: !Ref RefreshHour
         AutoDefragmentation: !Ref AutoDefragmentation
+        HostedZoneId: !If [NamesTheCluster, !If [MakesHostedZone, !Ref HostedZone, !Ref HostedZoneId], '']
 
   # --- The functions and log groups of release 0.2, for callers that still use their names ----------------------------
 

@@ -82,12 +82,17 @@ Parameters:
     Type: String
     Default: 'on'
     Description: Whether the schedule defragments the members, on or off.
+  HostedZoneId:
+    Type: String
+    Default: ''
+    Description: ID of the hosted zone that has the members' DNS records. Empty for a cluster without names.
 
 Conditions:
   WithTls: !Not [!Equals [!Ref CertificatesKey, '']]
   HasEtcdPassword: !Not [!Equals [!Ref EtcdPasswordPolicy, '']]
   HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
   HasAlarmTopic: !Not [!Equals [!Ref AlarmTopicArn, '']]
+  HasNames: !Not [!Equals [!Ref HostedZoneId, '']]
   Heals: !Not [!Equals [!Ref HealAfterMinutes, 0]]
   Refreshes: !Not [!Equals [!Ref RefreshDays, 0]]
   UpdatesItself: !Or [!Condition Heals, !Condition Refreshes]
@@ -223,6 +228,19 @@ Resources:
                     aws:ResourceTag/etcd-resize:abandoned: 'true' # Only the user's command sets this tag.
                     aws:ResourceTag/etcd-resize:provider: !Sub
                       arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${Provider}
+        - !If
+          - HasNames
+          - PolicyName: names # To retry a publication of the voters' addresses that has failed.
+            PolicyDocument:
+              Version: '2012-10-17'
+              Statement:
+                - Effect: Allow
+                  Action: [route53:ChangeResourceRecordSets, route53:ListResourceRecordSets]
+                  Resource: !Sub arn:${AWS::Partition}:route53:::hostedzone/${HostedZoneId}
+                - Effect: Allow
+                  Action: s3:PutObject
+                  Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/stacks/${Stack}/dns.json
+          - !Ref AWS::NoValue
         - !If
           - Refreshes
           - PolicyName: refreshing
@@ -682,6 +700,26 @@ Resources:
       Statistic: Maximum
       Period: 60
       EvaluationPeriods: 1
+      ComparisonOperator: GreaterThanThreshold
+      Threshold: 0
+      TreatMissingData: notBreaching
+      AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+      OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+
+  DnsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasNames
+    Properties:
+      AlarmDescription: !Sub >-
+        The members' DNS records may be out of date, and the stack cannot correct them.
+        Runbook: etcd-resize help docs/incidents/dns-records.md.
+        Run etcd-resize status --stack ${Stack}
+      Namespace: EtcdResize
+      MetricName: DnsFailed
+      Dimensions: [{Name: Stack, Value: !Ref Stack}]
+      Statistic: Minimum
+      Period: 60
+      EvaluationPeriods: 5
       ComparisonOperator: GreaterThanThreshold
       Threshold: 0
       TreatMissingData: notBreaching

@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud import instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
-from etcd_resize_cli.deletion import last_snapshot
+from etcd_resize_cli.deletion import last_snapshot, leftover_records
 from etcd_resize_cli.deployment import failure_report, hcl, release_template, service_roles
 from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.errors import CommandError, format_global_options
@@ -76,8 +76,14 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
         confirm_with_stack_name(name, "delete it", "nothing was deleted")
     if can_take_snapshot and not arguments.without_snapshot:
         _require_safe_deletion(stack, health, try_snapshot())
+    _delete_stack(account, stack, console, force=arguments.without_snapshot)
+    _print_restore_command(account, stack, format_global_options(arguments))
+
+
+def _delete_stack(account: Account, stack: Stack, console: Console, *, force: bool) -> None:
+    """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
     client = account.client("cloudformation")
-    if arguments.without_snapshot:
+    if force:
         instance_power.disable_instance_protection(
             account.client("ec2"), members.list_owned_instance_ids(account, stack)
         )
@@ -86,17 +92,19 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
     def try_delete(mode: str = "STANDARD") -> bool:
         watcher = StackWatcher(account, stack, console)
         client.delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
-        return watcher.wait_for_completion() == "DELETE_COMPLETE"
+        is_complete = watcher.wait_for_completion() == "DELETE_COMPLETE"
+        if is_complete or not members.list_owned_instance_ids(account, stack):
+            leftover_records.delete_leftover_records(account, stack, console)
+        return is_complete
 
     deleted = try_delete() or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
-    if not deleted and arguments.without_snapshot:
+    if not deleted and force:
         if remaining := members.list_owned_instance_ids(account, stack):
             raise CommandError(f"the instances {', '.join(remaining)} still run: run this again in a minute")
         member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         deleted = try_delete("FORCE_DELETE_STACK")
     if not deleted:
         raise CommandError(failure_report.explain_last_failure(account, stack.id))
-    _print_restore_command(account, stack, format_global_options(arguments))
 
 
 def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) -> None:

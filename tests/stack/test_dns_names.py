@@ -26,6 +26,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
+from tests.support.stacks.permissions import Role
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
 
@@ -243,3 +244,55 @@ def test_names_follow_the_voters_while_route_53_is_slow(
         # The resolver's own cache uses up the TTL, and the last poll may have been two seconds too early.
         notice = history.voted[address][-1] - history.resolved[address][-1]
         assert notice > CLIENT_CACHE_SECONDS - DNS_TTL_SECONDS - 2
+
+
+@contextmanager
+def deny_action(world: World, action: str, *roles: str) -> Iterator[None]:
+    """Deny an action to some of the stack's functions during the block."""
+    iam = world.playground.client("iam")
+    names = [Role.from_stack(world.playground, world.stack, role).name for role in roles]
+    policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Deny", "Action": action, "Resource": "*"}]}
+    for name in names:
+        iam.put_role_policy(RoleName=name, PolicyName="outage", PolicyDocument=json.dumps(policy))
+    try:
+        yield
+    finally:
+        for name in names:
+            with suppress(iam.exceptions.NoSuchEntityException):
+                iam.delete_role_policy(RoleName=name, PolicyName="outage")
+
+
+@pytest.mark.long
+def test_failed_publication_fires_an_alarm_and_is_retried_and_a_failed_deletion_keeps_the_names(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world, route53 = new_world(playground, "retried"), playground.client("route53")
+    vpc, domain = {"VPCRegion": "us-east-1", "VPCId": playground.vpc_id}, "etcd.retried.test"
+    created = route53.create_hosted_zone(Name="retried.test", CallerReference="retried", VPC=vpc)
+    zone, desk = created["HostedZone"]["Id"].rpartition("/")[2], DocShell(world, tmp_path)
+    world.resize(1, Domain=domain, HostedZoneId=zone)
+
+    def check_health_and_read_alarm() -> str:
+        playground.invoke_function("retried", "Watch/ClusterHealth")
+        alarms = playground.client("cloudwatch").describe_alarms(AlarmNamePrefix="retried-Watch-")
+        return next(
+            alarm["StateValue"] for alarm in alarms["MetricAlarms"] if "-DnsAlarm" in alarm["AlarmName"]
+        )
+
+    with deny_action(world, "route53:ChangeResourceRecordSets", "Provider", "Health"):
+        world.resize(2)
+        with world.inject_fault("alarms"):
+            wait_until(lambda: check_health_and_read_alarm() == "ALARM", "the alarm fires", 360, interval=10)
+        assert len(resolve_records(playground, domain)) == 1
+        assert "the stack tries again every minute" in " ".join(
+            desk.run_commands(["! etcd-resize status"]).split()
+        )
+    wait_until(lambda: len(resolve_records(playground, domain)) == 2, "the schedule has published both", 90)
+    with world.inject_fault("alarms"):
+        wait_until(lambda: check_health_and_read_alarm() == "OK", "the alarm ends", 180, interval=10)
+
+    with deny_action(world, "s3:PutObject", "Inside"):
+        assert world.try_delete() == "DELETE_FAILED"
+    assert len(resolve_records(playground, domain)) == 2
+    desk.run_commands(["etcd-resize delete --yes --without-snapshot"])
+    route53.delete_hosted_zone(Id=zone)  # Route 53 refuses this while any record remains.

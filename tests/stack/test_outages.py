@@ -246,7 +246,7 @@ OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] =
     ),
     record_failed_snapshot_check: ("SnapshotCheck", ["etcd-resize snapshot --check"]),
     install_expiring_certificate: ("Certificate", ["etcd-resize repair"]),
-    do_nothing: ("UnhealthyMembers UnstableMembers Disk", []),
+    do_nothing: ("UnhealthyMembers UnstableMembers Disk Dns", []),
     slow_down_leader_disk: ("", ["(etcd-resize repair; )?etcd-resize replace night-."]),
     fill_database: ("Quota Etcd", [f"etcd-resize replace --all QuotaBackendBytes={2 * QUOTA_BYTES}"]),
     enable_healing_without_role: (

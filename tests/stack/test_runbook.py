@@ -26,6 +26,7 @@ from tests.support.fakes.same_name_stack import SameNameWorld
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 from tests.support.stacks.permissions import create_client, create_role, sign_in_as_operator
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
@@ -397,11 +398,13 @@ def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> No
     refused = json.dumps({"match": "/kept/snapshots/", "do": "refuse", "seconds": 0})
     with world.inject_fault("kept/calls", refused):
         assert world.try_delete() == "DELETE_FAILED"
+    assert resolve_endpoint_addresses(playground, "kept") == {world.machines[0].address}
     use_address = f"export ETCDCTL_ENDPOINTS=https://{world.machines[0].address}:2379"
     assert "Snapshot saved" in desk.run_commands([use_address, *SAVE_SNAPSHOT_COMMANDS])
     (without,) = PAGE[FAILED_DELETION_SECTION]
     desk.run_commands(without, answers="kept\n")
     assert (world.machines, world.exists) == ([], False)
+    assert playground.client("route53").list_hosted_zones()["HostedZones"] == []
 
 
 def run_block_with_retries(desk: DocShell, block: list[str]) -> str:

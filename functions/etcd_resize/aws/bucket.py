@@ -24,6 +24,7 @@ from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_a
 from etcd_resize.aws.multipart import Original, upload_with_server_side_copies
 from etcd_resize.errors import RETRY_LATER_REMEDY, MalformedRecord, Missing, Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
@@ -275,6 +276,17 @@ class StateStore(ObjectStore):
         The write is unconditional, because a lost entry only makes the health check count one more dropout.
         """
         self._put_object(f"{prefix}/{PLANNED_RESTARTS_OBJECT_NAME}", _dump_json(to_dict(restarts)))
+
+    def read_publication(self, prefix: str) -> PublicationRecord:
+        """Return the outcome of the last attempt to publish the voters' addresses in DNS."""
+        return self._read_record(PublicationRecord, f"{prefix}/dns.json") or PublicationRecord()
+
+    def write_publication(self, prefix: str, publication: PublicationRecord) -> bool:
+        """Store the outcome of an attempt to publish the voters' addresses in DNS.
+
+        Returns False, and writes nothing, if another writer has changed the record since it was read.
+        """
+        return self._replace_if_unchanged(f"{prefix}/dns.json", _dump_json(to_dict(publication)))
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         """Return the record of the last automatic replacement of all members. Raises Missing if it was deleted."""

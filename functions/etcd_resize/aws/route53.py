@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from botocore.config import Config
 
@@ -43,22 +43,6 @@ class HostedZone:
         """Return whether a change has reached all name servers."""
         with translate_aws_errors(f"look up a change of the hosted zone {self._id}"):
             return bool(self._route53.get_change(Id=change_id)["ChangeInfo"]["Status"] == "INSYNC")
-
-    def delete_member_records(self, domain: str, records: Sequence[DnsRecord]) -> None:
-        """Delete those records of one member that still exist.
-
-        Nothing is deleted if a newer instance of the member has overwritten any of the records. They are judged
-        together, because not all of them contain an address that would show the difference.
-        """
-        try:
-            existing = {get_record_key(record): record for record in self.list_records(domain)}
-        except Refused as error:
-            if get_error_code(error) == ZONE_NOT_FOUND_CODE:
-                return
-            raise
-        pairs = [(record, existing[key]) for record in records if (key := get_record_key(record)) in existing]
-        if pairs and all(get_record_values(own) == get_record_values(actual) for own, actual in pairs):
-            self.change_records(deletions=[actual for _, actual in pairs])
 
     def list_member_names_by_address(self, domain: str) -> dict[str, str]:
         """Return a mapping from IP address to member name, read from the zone's A records for ``domain``."""

@@ -7,11 +7,12 @@ from contextlib import suppress
 from dataclasses import replace
 
 from etcd_resize.aws import Forbidden
-from etcd_resize.cloudformation.request import Request
+from etcd_resize.cloudformation.request import ClusterProperties, Request, parse_properties
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import GaveUp, Missing, Refused, Retryable, Unreached
+from etcd_resize.errors import GaveUp, InvalidRequest, Missing, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
 from etcd_resize.planning import resize
@@ -50,7 +51,10 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
             reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
             members=members,
         )
-        services.state_store.write_state(request.prefix, state, version)
+        version = services.state_store.write_state(request.prefix, state, version)
+    if not (state.dns_names or state.deleting) and (names := _parse_dns_names(request)):
+        # A rebuilt state lacks the names, and the members' stacks would then delete them even after a refusal.
+        services.state_store.write_state(request.prefix, replace(state, dns_names=names), version)
     if not state.members or state.deleting:
         return
     try:
@@ -60,6 +64,15 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
             with suppress(Refused):  # The instance may no longer exist.
                 services.instances.protect(managed.instance)
         raise
+
+
+def _parse_dns_names(request: Request) -> tuple[MemberNames, ...]:
+    """Return the names that a Delete lists. Its properties may be invalid, because its Create may have failed."""
+    with suppress(InvalidRequest):
+        properties = parse_properties(request.resource_type, dict(request.raw_properties))
+        if isinstance(properties, ClusterProperties):
+            return properties.dns_names
+    return ()
 
 
 def take_final_snapshot_and_unprotect_instances(executor: StepExecutor) -> None:

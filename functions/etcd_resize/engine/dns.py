@@ -1,24 +1,27 @@
 """Publish the addresses of the stack's voters in Route 53, and withdraw them before their members leave.
 
-``planning.dns`` decides on the records, and ``planning.resize`` on the moment. An outage of Route 53 stops only the
-removal of a healthy member in an update. In all other cases, it results in a warning.
+``planning.dns`` decides on the records, and ``planning.resize`` on the moment. A failure stops only the removal of a
+healthy member, a new cluster, and a move to another domain or zone. In all other cases, it results in a warning and
+is stored, so that ``maintenance.dns_retry`` tries again.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from etcd_resize.aws import get_error_code
+from etcd_resize.aws import call_with_retries, get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.engine.stack import Stack, is_rollback_request
-from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, Refused, Retryable
-from etcd_resize.model.dns import get_record_key
+from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
+from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Refuse, Wait, WithdrawAddresses
 from etcd_resize.planning import dns
 from etcd_resize.planning.resize import Publication
@@ -30,6 +33,10 @@ POLL_INTERVAL_SECONDS = 1.0
 LOOKUP_ROUNDS = 2
 """How often each name must be missed before the names count as unresolvable."""
 PROPAGATION_REASON = "Route 53 is sending the changed DNS records to its name servers"
+NEW_NAMES_REMEDY = (
+    "Domain must lie in the zone HostedZoneId, and among the Domains of a prefix role."
+    " If Route 53 has an outage, try again later"
+)
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +57,7 @@ class DnsPublisher:
     def __init__(self, stack: Stack, request: Request) -> None:
         self._stack, self._request, self._clock = stack, request, stack.services.clock
         self._properties = request.properties if isinstance(request.properties, ClusterProperties) else None
+        self._requested = self._properties.dns_names if self._properties else ()
         self._publication = Publication()
         self._error: Refused | None = None
         """The reason why the last attempt has failed."""
@@ -61,10 +69,13 @@ class DnsPublisher:
         """The names that had an address before this invocation changed anything, or None if that is unknown."""
         self._is_domain_established = False
         """Whether an earlier event has published the domain."""
+        self._must_finish = False
+        """Whether the event must fail if its last publication does."""
 
     @cached_property
     def _zone(self) -> HostedZone:
-        return self._stack.services.open_hosted_zone(self._stack.state.dns_names[0].zone)
+        names = self._requested or self._stack.state.dns_names
+        return self._stack.services.open_hosted_zone(names[0].zone)
 
     @property
     def warning(self) -> str:
@@ -73,17 +84,66 @@ class DnsPublisher:
             return ""
         return f"the DNS records may be out of date ({self._error.problem.text}), so run {REPAIR_COMMAND}"
 
-    def record_requested_names(self) -> None:
-        """Store the names that the event lists, because the rollback of this event must withdraw them."""
-        state = self._stack.state
-        names = dns.merge_member_names(
-            state.dns_names, self._properties.dns_names if self._properties else ()
+    def begin(self) -> None:
+        """Store the names that the event lists, because the rollback of this event must withdraw them.
+
+        Raises Refused if they are in a new domain or zone, and cannot be published. Nothing has changed by then.
+        """
+        state, desired = self._stack.state, self._properties.members if self._properties else ()
+        desired_addresses = {member.identity.address for member in desired}
+        if self._depends_on_new_names():
+            self._publish_new_names()
+            # After members have left, a rollback may be unable to bring them back.
+            self._must_finish = state.quotas.keys() <= desired_addresses
+        updated = dns.update_stored_names(
+            state, self._requested, desired_addresses, self._stack.settings.domain
         )
-        self._is_domain_established = state.lock.attempt == 1 and not {*names}.isdisjoint(state.dns_names)
+        self._is_domain_established = state.lock.attempt == 1 and not {*updated.dns_names}.isdisjoint(
+            state.dns_names
+        )
         if self._is_domain_established and state.settled:  # Route 53 is not needed until the voters change.
             self._publication = Publication(frozenset(state.quotas))
-        if names != state.dns_names:
-            self._stack.lock.write_state(replace(state, dns_names=names))
+        if updated != state:
+            self._stack.lock.write_state(updated)
+
+    def _depends_on_new_names(self) -> bool:
+        """Return whether the event creates an empty cluster, or certainly moves one to another domain or zone.
+
+        A cluster that is restored, recovered or joined is worth more without names than not at all.
+        """
+        stack, state = self._stack, self._stack.state
+        if not self._requested or state.recovery.unfinished or state.restarts_on_new_instances:
+            return False
+        if self._request.action == "Create":
+            return not (state.has_data or stack.settings.restore_from or stack.settings.endpoints)
+        before, after = (
+            dict(stack.stored_settings.previous_properties),
+            dict(stack.stored_settings.properties),
+        )
+        if any(member.place == self._requested[0].place for member in state.dns_names) or all(
+            before.get(name, "") == after.get(name, "") for name in ("Domain", "HostedZoneId")
+        ):
+            return False
+        try:
+            return "ROLLBACK" not in stack.services.stacks.describe(self._request.stack_id).status
+        except Refused as reason:
+            logger.warning("cannot check whether the stack is rolling back: %s", reason)
+            return False
+
+    def _publish_new_names(self) -> None:
+        """Write the first records in a new domain, and raise Refused if Route 53 does not accept them.
+
+        They lead to the members that stay, or else to the first new one. No client uses them yet. They are written
+        before the names are stored, so that another attempt of this event repeats the check.
+        """
+        requested = [member.address for member in self._requested]
+        addresses = frozenset(requested).intersection(self._stack.state.quotas) or frozenset(requested[:1])
+        self._change_records(self._requested, addresses, timeout=RETRY_TIMEOUT_SECONDS, rewrite=True)
+        self._refuse_if_unpublished()
+
+    def _refuse_if_unpublished(self) -> None:
+        if self._error:
+            raise Refused(self._error.problem.text, NEW_NAMES_REMEDY) from self._error
 
     # --- Changes ---
 
@@ -106,46 +166,99 @@ class DnsPublisher:
             reason = f"the leaving members' addresses are still in DNS: {self._error.problem.text}"
             self._publication = replace(self._publication, blocker=Refuse(reason, self._error.problem.remedy))
 
-    def finish(self, voter_addresses: Collection[str]) -> None:
-        """Publish the stack's voters unless that has just been done, and forget the members that have left."""
+    def finish(self, view: ClusterView | None) -> None:
+        """Publish the stack's voters unless that has just been done, and forget the members that have left.
+
+        The voters are unknown without a ``view`` that has a quorum. Records are then written only into an empty domain.
+        Raises Refused if the event depends on the names, and can still be rolled back safely.
+        """
         state = self._stack.state
-        addresses = frozenset(voter_addresses).intersection(state.quotas)
-        if self._error or self._initial_names is None or addresses != self._publication.addresses:
-            self._reconcile_records(addresses, timeout=RETRY_TIMEOUT_SECONDS)
-        requested = self._properties.dns_names if self._properties else ()
+        if view and view.has_quorum:
+            addresses = view.voter_hosts.intersection(state.quotas)
+            if self._error or self._initial_names is None or addresses != self._publication.addresses:
+                self._reconcile_records(addresses, timeout=RETRY_TIMEOUT_SECONDS)
+        else:
+            self._reconcile_records(frozenset(state.quotas), timeout=0.0, is_guess=True)
+        if self._must_finish:
+            self._refuse_if_unpublished()
         names = tuple(
-            member for member in state.dns_names if member in requested or member.address in state.quotas
+            member
+            for member in state.dns_names
+            if member in self._requested or member.address in state.quotas
         )
         if not self._error and names != state.dns_names:
             self._stack.lock.write_state(replace(state, dns_names=names))
+
+    def release(self) -> None:
+        """Delete all records once nothing can refuse the stack's deletion, including those that no resource owns.
+
+        The names are forgotten even after a failure, so that each member's stack tries again for its own records.
+        """
+        state, tls = self._stack.state, self._stack.settings.tls_settings is not None
+        if not state.dns_names:
+            return
+        try:
+            call_with_retries(
+                lambda: delete_member_records(self._zone, state.dns_names, tls=tls),
+                (Refused,),
+                RETRY_TIMEOUT_SECONDS,
+                POLL_INTERVAL_SECONDS,
+                self._clock,
+            )
+        except Refused as reason:
+            logger.warning("%s", reason.full_message)
+        self._stack.lock.write_state(replace(state, dns_names=(), abandoned_dns_names=state.dns_names))
 
     @cached_property
     def _may_refuse(self) -> bool:
         """Return whether the withdrawal may fail this event. Only the stack's status reveals some rollbacks."""
         return self._must_withdraw and not is_rollback_request(self._stack.services, self._request, None)
 
-    def _reconcile_records(self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False) -> None:
+    def _reconcile_records(
+        self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False, is_guess: bool = False
+    ) -> None:
+        """Change the records of the stored names, and store whether that has failed."""
+        if not (members := self._stack.state.dns_names):
+            return
+        self._change_records(members, addresses, timeout=timeout, rewrite=rewrite, is_guess=is_guess)
+        store, prefix = self._stack.services.state_store, self._stack.prefix
+        outcome = PublicationRecord(self._error.problem.text if self._error else "")
+        try:
+            if store.read_publication(prefix) != outcome:
+                store.write_publication(prefix, outcome)
+        except EtcdResizeError as reason:
+            logger.warning("cannot store the outcome of the publication: %s", reason.full_message)
+
+    def _change_records(
+        self,
+        members: Sequence[MemberNames],
+        addresses: frozenset[str],
+        *,
+        timeout: float,
+        rewrite: bool,
+        is_guess: bool = False,
+    ) -> None:
         """Change the records, and retry for ``timeout`` seconds. A failure is remembered and is not raised."""
         deadline = self._clock.monotonic() + timeout
-        while self._stack.state.dns_names:
-            self._error = self._try_to_change_records(addresses, rewrite=rewrite)
-            if not self._error:
-                break
-            logger.warning("%s", self._error.full_message)
-            if self._clock.monotonic() >= deadline or get_error_code(self._error) == ZONE_NOT_FOUND_CODE:
+        while error := self._try_to_change_records(members, addresses, rewrite=rewrite, is_guess=is_guess):
+            logger.warning("%s", error.full_message)
+            if self._clock.monotonic() >= deadline or get_error_code(error) == ZONE_NOT_FOUND_CODE:
                 break
             self._clock.sleep(POLL_INTERVAL_SECONDS)
-        self._publication = replace(self._publication, addresses=addresses, has_failed=bool(self._error))
+        self._error = error
+        self._publication = replace(self._publication, addresses=addresses, has_failed=bool(error))
 
-    def _try_to_change_records(self, addresses: frozenset[str], *, rewrite: bool) -> Refused | None:
-        """Read the records, apply the differences in one change, and return the error of Route 53, if any."""
-        members = self._stack.state.dns_names
+    def _try_to_change_records(
+        self, members: Sequence[MemberNames], addresses: frozenset[str], *, rewrite: bool, is_guess: bool
+    ) -> Refused | None:
+        """Read the records, apply the differences in one change, and return the reason for a failure, if any."""
         try:
             existing = self._zone.list_records(members[0].domain)
         except Refused as error:
             return error
+        names = {get_record_key(record)[0] for record in existing if record["Type"] == "A"}
         if self._initial_names is None:
-            self._initial_names = {get_record_key(record)[0] for record in existing if record["Type"] == "A"}
+            self._initial_names = names
         staying_names = [desired.name for desired in self._properties.members] if self._properties else []
         changes = dns.plan_record_changes(
             members, existing, addresses, staying_names, tls=self._stack.settings.tls_settings is not None
@@ -153,6 +266,8 @@ class DnsPublisher:
         upserts = (*changes.missing, *changes.wrong, *(changes.correct if rewrite else ()))
         if not (upserts or changes.obsolete):
             return None
+        if is_guess and members[0].domain in names:
+            return Refused("no quorum has answered, so the voters are unknown", RETRY_LATER_REMEDY)
         self._stack.lock.check_held()  # Route 53 can take seconds to list the records.
         try:
             change_id = self._zone.change_records(upserts, changes.obsolete)

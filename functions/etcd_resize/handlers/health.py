@@ -2,7 +2,7 @@
 
 It reads the stored state, tests a read and a write through each member, and builds the health report from the
 results. If ``HEAL_AFTER_MINUTES`` is set, it then repairs a dead member. If ``REFRESH_DAYS`` is set, it replaces
-members that have old images.
+members that have old images. It also retries a publication of DNS records that has failed.
 
 The function returns the report as data, with its text under the key "text". It also logs one line for each member,
 and the metrics in CloudWatch's embedded metric format, which needs no call to CloudWatch.
@@ -26,6 +26,7 @@ from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Missing, Problem, Refused
 from etcd_resize.etcd import releases
+from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.observation import add_comparison_and_history, add_live_data, observe_members
@@ -79,6 +80,7 @@ def check_cluster_health(
         check_memory_mb=check_memory_mb,
         certificate_expiry=read_function_certificate_expiry(services.key_store, cluster),
         quota=stack.settings.quota,
+        dns_problem=services.state_store.read_publication(stack.prefix).problem if state.dns_names else "",
     )
     if tls := stack.settings.tls_settings:
         observed = replace(
@@ -218,6 +220,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         )
         for member, member_metrics in groupby(metrics_to_send, key=lambda metric: metric.member):
             _emit_metrics(stack.name, member, list(member_metrics))
+        if report.observed.dns_problem:  # This comes last, because Route 53 may not respond.
+            retry_failed_publication(stack, report.observed.state, report.view)
     return serialize_report(report)
 
 

@@ -2,7 +2,7 @@
 
     Custom::EtcdVpcGuard           refuses to move the stack to another VPC, and lists each of its subnets once
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
-    Custom::EtcdNames              owns the records of one member, and deletes them with the member
+    Custom::EtcdNames              owns the records of one member, and deletes them unless it may still vote
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
     Custom::EtcdNetworkDefaults    remembers the defaults of the release that created the stack
     Custom::EtcdPublicAddress      gives the network interface of one member a public address, or none
@@ -16,6 +16,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeAlias
@@ -23,16 +24,19 @@ from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.apis import Stacks
+from etcd_resize.aws.bucket import StateStore
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.aws.vpc import NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records
-from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Refused
+from etcd_resize.engine.dns_deletion import delete_member_records
+from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Missing, Refused
 from etcd_resize.model.dns import MemberNames
+from etcd_resize.model.records import State
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
-from etcd_resize.planning.dns import build_dns_records
+from etcd_resize.planning.dns import build_dns_records, list_names_of_possible_voters, select_names_to_delete
 from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
 
 KEEP_ACTIVE_EVENT = {"awake": True}
@@ -270,7 +274,8 @@ def handle_dns_records_resource(request: Event) -> ResourceResponse:
 
     This handles ``Custom::EtcdNames``. With ``PublishWhen: voting``, it writes nothing, because
     ``Custom::EtcdCluster`` publishes the records. The physical ID is the same in both cases. Otherwise, an update from
-    an earlier release would delete the records in its cleanup.
+    an earlier release would delete the records in its cleanup. With ``voting``, a Delete spares the records of a member
+    that may still vote, and also leaves them if the stored state cannot be read.
 
     The change is retried, because Route 53 refuses concurrent changes of a zone. CloudFormation's own record resources
     may give up in that situation.
@@ -279,12 +284,22 @@ def handle_dns_records_resource(request: Event) -> ResourceResponse:
     member = MemberNames(
         *(properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker", "Address"))
     )
-    zone, records = HostedZone(member.zone), build_dns_records(member, tls=properties["Tls"] == "on")
+    zone, tls = HostedZone(member.zone), properties["Tls"] == "on"
+    follows_votes = properties.get("PublishWhen") == "voting"
     if request["RequestType"] == "Delete":
-        retry_while_refused(lambda: zone.delete_member_records(member.domain, records))
-    elif properties.get("PublishWhen") != "voting":
-        retry_while_refused(lambda: zone.change_records(records))
+        members = select_names_to_delete(member, retry_while_refused(_read_states) if follows_votes else ())
+        retry_while_refused(lambda: delete_member_records(zone, members, tls=tls))
+    elif not follows_votes:
+        retry_while_refused(lambda: zone.change_records(build_dns_records(member, tls=tls)))
     return ResourceResponse(f"{member.zone}/{member.domain}/{member.name}-{member.marker}")
+
+
+def _read_states() -> list[State]:
+    """Return the stored state of each stack that uses the bucket. Raise Refused if the possible voters are unknown."""
+    store = StateStore(os.environ["BUCKET"])
+    if prefixes := store.list_stack_prefixes():
+        return [store.read_state(prefix)[0] for prefix in prefixes]
+    raise Missing("state.json")
 
 
 def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
@@ -300,6 +315,9 @@ def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
     if request["RequestType"] != "Delete":
         return ResourceResponse(request["ResourceProperties"]["HostedZoneId"])
     zone = request["PhysicalResourceId"]
+    with suppress(Refused):
+        if any(names.zone == zone for names in list_names_of_possible_voters(_read_states())):
+            return ResourceResponse(zone)  # The deletion of the cluster was refused, so the records stay.
     try:
         retry_while_refused(HostedZone(zone).check_empty)
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.

@@ -28,6 +28,19 @@ class MemberNames:
         """Return the member's own DNS name."""
         return f"{self.name}.{self.domain}"
 
+    @property
+    def place(self) -> tuple[str, str]:
+        """Return the hosted zone and the domain."""
+        return self.zone, self.domain
+
+
+@dataclass(frozen=True)
+class PublicationRecord:
+    """The stored outcome of the last attempt to publish the voters' addresses."""
+
+    problem: str = ""
+    """The reason why the attempt has failed, or empty if it has succeeded."""
+
 
 def get_record_key(record: DnsRecord) -> DnsRecordKey:
     """Return the name, type and set identifier, which together identify a record in a hosted zone."""

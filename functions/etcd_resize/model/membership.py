@@ -289,6 +289,11 @@ class ClusterView:
         return tuple(member for member in self.members if not member.is_learner)
 
     @property
+    def voter_hosts(self) -> frozenset[str]:
+        """Return the hosts of all voting members."""
+        return frozenset(host for voter in self.voters for host in voter.hosts)
+
+    @property
     def learners(self) -> tuple[Member, ...]:
         """Return the members that do not vote."""
         return tuple(member for member in self.members if member.is_learner)

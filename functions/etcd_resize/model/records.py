@@ -332,6 +332,9 @@ class State:
     """The members whose DNS records ``Custom::EtcdCluster`` publishes and withdraws. A member is added only while the
     template lists it. The update from release 0.8 therefore withdraws no address, which that release could not
     publish again in a rollback."""
+    abandoned_dns_names: tuple[MemberNames, ...] = ()
+    """The entries that ``dns_names`` had before the domain or the hosted zone last changed. CloudFormation's cleanup
+    deletes their records."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

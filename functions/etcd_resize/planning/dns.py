@@ -7,9 +7,10 @@ I/O.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_key, get_record_values
+from etcd_resize.model.records import State
 
 DNS_TTL_SECONDS = 10
 """The TTL of every record."""
@@ -112,18 +113,119 @@ def plan_record_changes(
     )
 
 
+def exclude_edited_records(
+    changes: RecordChanges, members: Iterable[MemberNames], existing: Iterable[DnsRecord], *, tls: bool
+) -> RecordChanges:
+    """Return the changes without those to a record whose value belongs to none of the ``members``."""
+    own = [
+        (get_record_key(record), get_record_values(record))
+        for member in members
+        for record in build_dns_records(member, tls=tls)
+    ]
+    edited = {
+        get_record_key(record)
+        for record in existing
+        if (get_record_key(record), get_record_values(record)) not in own
+    }
+    return replace(
+        changes,
+        wrong=tuple(record for record in changes.wrong if get_record_key(record) not in edited),
+        obsolete=tuple(record for record in changes.obsolete if get_record_key(record) not in edited),
+    )
+
+
+def find_member_records(
+    members: Iterable[MemberNames], existing: Iterable[DnsRecord], *, tls: bool
+) -> list[DnsRecord]:
+    """Return the existing records that belong to these members.
+
+    A member has none if another instance has overwritten any of its records. They are judged together, because not all
+    of them contain an address that would show the difference.
+    """
+    existing_by_key, found = {get_record_key(record): record for record in existing}, {}
+    for member in members:
+        own = {get_record_key(record): record for record in build_dns_records(member, tls=tls)}
+        present = {key: existing_by_key[key] for key in own if key in existing_by_key}
+        if all(get_record_values(record) == get_record_values(own[key]) for key, record in present.items()):
+            found.update(present)
+    return [*found.values()]
+
+
 def merge_member_names(
     stored: Iterable[MemberNames], requested: Sequence[MemberNames]
 ) -> tuple[MemberNames, ...]:
     """Return the names of the members that are leaving, followed by the ``requested`` names.
 
-    Names in another zone or domain are dropped, because CloudFormation's cleanup deletes their records.
+    The leaving members move to the requested zone and domain, because they may be the only voters for a while, or
+    after a rollback. The result is empty if no names are requested.
     """
-    places = {(member.zone, member.domain) for member in requested}
     addresses = {member.address for member in requested}
     leaving = (
-        member
+        replace(member, zone=first.zone, domain=first.domain)
+        for first in requested[:1]
         for member in stored
-        if (member.zone, member.domain) in places and member.address not in addresses
+        if member.address not in addresses
     )
     return (*leaving, *requested)
+
+
+def update_stored_names(
+    state: State, requested: Sequence[MemberNames], desired_addresses: Collection[str], domain: str
+) -> State:
+    """Return the state with the names that an event requests, and with those that it abandons.
+
+    If the members' own stacks write the records of all desired members, no names are requested. The other members
+    then keep their names, unless the stack's ``domain`` has changed.
+    """
+    stored = state.dns_names or _revive_abandoned_names(state, requested)
+    names = merge_member_names(stored, requested) or tuple(
+        member
+        for member in state.dns_names
+        if member.domain == domain and member.address not in desired_addresses
+    )
+    places = {member.place for member in names or stored if member.domain == domain}
+    abandoned = tuple(member for member in stored if member.place not in places) or tuple(
+        member for member in state.abandoned_dns_names if member.place not in places
+    )
+    return replace(state, dns_names=names, abandoned_dns_names=abandoned)
+
+
+def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> tuple[MemberNames, ...]:
+    """Return the names that were turned off, and new ones for the members that have joined since.
+
+    A rollback turns the names on again, and may have to leave those members in the cluster.
+    """
+    abandoned, markers = state.abandoned_dns_names, {member.name: member.marker for member in requested}
+    addresses = {member.address for member in abandoned}
+    joined = (
+        replace(
+            first,
+            name=managed.name,
+            marker="blue" if markers.get(managed.name) == "green" else "green",
+            address=managed.identity.address,
+        )
+        for first in abandoned[:1]
+        for managed in state.members
+        if requested and managed.identity.address not in addresses
+    )
+    return (*abandoned, *joined)
+
+
+def list_names_of_possible_voters(states: Iterable[State]) -> list[MemberNames]:
+    """Return the current names of the members that have been added to a cluster, and are not known to have left."""
+    return [names for state in states for names in state.dns_names if names.address in state.quotas]
+
+
+def select_names_to_delete(member: MemberNames, states: Sequence[State]) -> list[MemberNames]:
+    """Return the members whose records go when CloudFormation deletes the resource that owns those of ``member``.
+
+    CloudFormation also deletes that resource after a rollback or a deletion that has left the member in the cluster.
+    The records therefore stay while one of the ``states`` counts the member as a possible voter in this domain, and
+    ``Custom::EtcdCluster`` deletes them later. It has no permission for an earlier zone, so such records are deleted
+    here once their domain is abandoned.
+    """
+    kept = list_names_of_possible_voters(states)
+    abandoned = (
+        names for state in states for names in state.abandoned_dns_names if names.place == member.place
+    )
+    return [names for names in (member, *abandoned) if names not in kept]

@@ -644,7 +644,7 @@ def _plan_dns_change(
     """
     if publication is None or not view.has_quorum:
         return ()
-    voters = frozenset(host for member in view.voters for host in member.hosts) & target.addresses
+    voters = view.voter_hosts & target.addresses
     desired = frozenset(member.identity.address for member in target.members)
     if voters - desired - publication.withdrawn and desired <= voters:
         removals = _plan_voter_removals(target, view, progress)

@@ -331,9 +331,7 @@ class _RecoveryProcedure:
         request = self._build_cluster_request(
             state, tuple(managed.desired for managed in previous_state.members)
         )
-        DnsPublisher(self._stack, request).publish(
-            frozenset(host for voter in view.voters for host in voter.hosts)
-        )
+        DnsPublisher(self._stack, request).publish(view.voter_hosts)
         return self._build_replace_reply(view)
 
     def _handle_failed_bootstrap(self, member: DesiredMember, reason: Refused) -> None:

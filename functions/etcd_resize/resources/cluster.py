@@ -73,6 +73,7 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
             delete_stack_keys(stack)
         else:
             take_final_snapshot_and_unprotect_instances(reconciler.executor)
+        DnsPublisher(stack, request).release()
     except Refused:
         lock.record_that_event_failed()
         raise
@@ -92,6 +93,8 @@ class ClusterReconciler:
         """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
         self._is_rollback = False
         self._last_view: ClusterView | None = None
+        self._final_view: ClusterView | None = None
+        """The view with which a resize has completed."""
         self._publisher = DnsPublisher(self._stack, self._request)
 
     def may_have_foreign_members(self) -> bool:
@@ -116,7 +119,7 @@ class ClusterReconciler:
         that. CloudFormation terminates instances next, so the instances of members that may still vote are then
         protected, even with ProtectMachines=false.
         """
-        self._publisher.record_requested_names()
+        self._publisher.begin()
         state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
         # This must be a rollback. The recovery that stopped the members continues.
         if state.recovery.unfinished:
@@ -142,23 +145,20 @@ class ClusterReconciler:
             )
         else:
             self._resize_ignoring_failure_in_rollback(desired_entries)
-        self._publish_voters()
+        self._publisher.finish(self._final_view or self._try_to_read_view())
         backfill_peer_name_checks(self._stack)
         rotate_certificate_authority(self.executor)
         return self._ensure_dns_names_and_build_response()
 
-    def _publish_voters(self) -> None:
-        """Make the DNS names lead to the stack's voters. A failure only results in a warning.
-
-        If the cluster was not observed, or did not respond, the members in the stored state count as voters.
-        """
-        managed = self._stack.state.members
-        if view := self._last_view:
-            self._publisher.finish({host for member in view.voters for host in member.hosts})
-        else:
-            self._publisher.finish(
-                {member.identity.address for member in managed if member.desired in self._desired_members}
-            )
+    def _try_to_read_view(self) -> ClusterView | None:
+        """Return the current view of the cluster, or None if it is unavailable or no DNS record depends on it."""
+        state = self._stack.state
+        try:
+            view = self._stack.connect(state).view() if state.dns_names else None
+        except (Refused, Retryable) as reason:
+            logger.warning("cannot read the cluster's voters: %s", reason)
+            return None
+        return view if view and view.cluster_id == state.cluster_id else None
 
     def _resize_ignoring_failure_in_rollback(self, desired_entries: tuple[str, ...]) -> None:
         """Resize the cluster, and tolerate a failure if CloudFormation is rolling the stack back.
@@ -279,6 +279,7 @@ class ClusterReconciler:
         if observed.view:  # The view is None if there is no cluster.
             revoke_certificates_of_removed_members(self._stack, gateway, observed.view)
             self._record_reconciliation(observed.view)
+            self._final_view = observed.view
         self.executor.wait_until_unprotected(loop.progress.unprotected)
         log_saver.wait_briefly()
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health_history import HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
@@ -56,6 +57,8 @@ class FakeBucket:
     refreshes: dict[str, RefreshRecord] = field(default_factory=dict)
     issued: dict[str, ClientRegistry] = field(default_factory=dict)
     planned_restarts: dict[str, PlannedRestarts] = field(default_factory=dict)
+    publications: dict[str, PublicationRecord] = field(default_factory=dict)
+    publications_read: dict[str, PublicationRecord | None] = field(default_factory=dict)
     restart_locks: dict[str, RestartLock] = field(default_factory=dict)
     issued_read: dict[str, ClientRegistry | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
@@ -103,6 +106,18 @@ class FakeBucket:
         if self.kept_settings.get(prefix) != self.settings_read.get(prefix):
             return False
         self.kept_settings[prefix] = self.settings_read[prefix] = settings
+        return True
+
+    def read_publication(self, prefix: str) -> PublicationRecord:
+        self._raise_if_broken()
+        self.publications_read[prefix] = self.publications.get(prefix)
+        return self.publications.get(prefix, PublicationRecord())
+
+    def write_publication(self, prefix: str, publication: PublicationRecord) -> bool:
+        self._raise_if_broken()
+        if self.publications.get(prefix) != self.publications_read.get(prefix):
+            return False
+        self.publications[prefix] = self.publications_read[prefix] = publication
         return True
 
     def read_client_certificate_registry(self, prefix: str) -> ClientRegistry:

@@ -6,7 +6,8 @@ same.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -113,7 +114,7 @@ class FakeCloudFormation:
             if old_entries:
                 self.roll_back_settings(old_settings)
                 if f"{state.title()} Cluster" in self.event_summaries[first_event_index:]:
-                    self.reconcile(old_entries)
+                    self.roll_back_cluster(old_entries)
             self.delete_obsolete_members(members)
             return _build_deployment(f"{state}_ROLLBACK_COMPLETE", str(error))
         self.delete_obsolete_members(old_entries)
@@ -152,10 +153,21 @@ class FakeCloudFormation:
 
     def roll_back_settings(self, settings: dict[str, str]) -> Attributes:
         """Send the event for the resource ``Settings`` that a rollback to these settings would send."""
-        self.settings, deployed = settings, self.stacks.stack
+        self.settings = settings
+        with self._rolling_back():
+            return self.send_settings_event()
+
+    def roll_back_cluster(self, members: list[str]) -> None:
+        """Send the event for the resource ``Cluster`` that a rollback to these members would send."""
+        with self._rolling_back():
+            self.reconcile(members)
+
+    @contextmanager
+    def _rolling_back(self) -> Iterator[None]:
+        deployed = self.stacks.stack
         self.stacks.stack = replace(deployed, status="UPDATE_ROLLBACK_IN_PROGRESS")
         try:
-            return self.send_settings_event()
+            yield
         finally:
             self.stacks.stack = deployed
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from unittest.mock import patch
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.services import Attributes
+from etcd_resize.errors import Refused
+from etcd_resize.handlers import network
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
 from tests.support.fakes.stack import FakeStack
@@ -41,11 +46,37 @@ class NamedStack(FakeStack):
             f"Z1/{self.settings['Domain']}/{get_entry_name(entry)}-{self._get_marker(entry)}"
             for entry in entries
         ]
-        properties |= {"Names": names} if self.passes_names else {}
+        properties |= {"Names": names} if self.passes_names and self.settings["Domain"] else {}
         self.response = self._send_event(
             action, CLUSTER_RESOURCE_TYPE, properties, "etcd/cluster", budget, event
         )
         return self.response
+
+    def delete_names(self, entries: Iterable[str], domain: str = DOMAIN) -> None:
+        """Send the network function the Delete of these members' ``Custom::EtcdNames``, as a cleanup would."""
+        with (
+            patch.dict(os.environ, BUCKET="bucket"),
+            patch.multiple(
+                network,
+                HostedZone=lambda _: self.zone,
+                StateStore=lambda _: self.bucket,
+                RETRY_TIMEOUT_SECONDS=0,
+            ),
+        ):
+            for entry in entries:
+                properties = {
+                    "HostedZoneId": "Z1",
+                    "Domain": domain,
+                    "Name": get_entry_name(entry),
+                    "Address": get_entry_address(entry),
+                    "Marker": self._get_marker(entry),
+                    "Tls": "off",
+                    "PublishWhen": "voting",
+                }
+                with suppress(Refused):  # The function reports each Delete as successful.
+                    network.handle_dns_records_resource(
+                        {"RequestType": "Delete", "ResourceProperties": properties}
+                    )
 
     def _get_marker(self, entry: str) -> str:
         current = (

@@ -20,6 +20,8 @@ class FakeHostedZone:
     pending_seconds: float = 20.0
     error_code: str = ""
     """The error with which all calls fail."""
+    name: str = "internal"
+    """The name of the zone. Route 53 refuses a record outside it."""
     allows_get_change: bool = True
     versions: list[tuple[float, dict[DnsRecordKey, DnsRecord]]] = field(default_factory=list)
     """The records after each change, with the time of that change."""
@@ -37,7 +39,9 @@ class FakeHostedZone:
 
     def change_records(self, upserts: Iterable[DnsRecord] = (), deletions: Iterable[DnsRecord] = ()) -> str:
         _raise_aws_error(self.error_code)
-        records = dict(self.records)
+        records, upserts = dict(self.records), [*upserts]
+        if not all(record["Name"].endswith(self.name) for record in upserts):
+            _raise_aws_error("InvalidChangeBatch")
         for record in deletions:
             assert records.pop(get_record_key(record)) == record
         records |= {get_record_key(record): record for record in upserts}

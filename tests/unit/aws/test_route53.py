@@ -10,6 +10,7 @@ import pytest
 from botocore.stub import Stubber
 
 from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.planning.dns import build_dns_records
 
@@ -60,7 +61,7 @@ def test_only_the_remaining_records_of_a_member_are_deleted(zone: HostedZone, ro
     route53.add_response(
         "change_resource_record_sets", PENDING_CHANGE, {"HostedZoneId": "Z1", "ChangeBatch": batch}
     )
-    zone.delete_member_records(DOMAIN, RECORDS)
+    delete_member_records(zone, [MEMBER], tls=True)
 
 
 @pytest.mark.parametrize(
@@ -72,12 +73,12 @@ def test_deletion_changes_nothing_if_the_records_are_no_longer_the_members(
     zone: HostedZone, route53: Stubber, existing: list[DnsRecord]
 ) -> None:
     expect_listing(route53, existing)
-    zone.delete_member_records(DOMAIN, RECORDS)
+    delete_member_records(zone, [MEMBER], tls=True)
 
 
 def test_deletion_succeeds_if_the_zone_is_gone(zone: HostedZone, route53: Stubber) -> None:
     route53.add_client_error("list_resource_record_sets", "NoSuchHostedZone")
-    zone.delete_member_records(DOMAIN, RECORDS)
+    delete_member_records(zone, [MEMBER], tls=True)
 
 
 def test_pending_change_is_not_in_sync(zone: HostedZone, route53: Stubber) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
+from etcd_resize.model.records import State
 from etcd_resize.resources.settings.user_data import find_internet_dependency
 from tests.support.fakes.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
 from tests.support.fakes.stack import FakeStack
@@ -131,8 +132,8 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
     assert send_defaults_event(monkeypatch, ThrottledEc2()).attributes["PublicAddresses"] == "subnet"
 
 
-@pytest.mark.parametrize("action", ["Create", "Update", "Delete"])
-def test_records_that_the_cluster_publishes_keep_their_id_and_are_only_deleted(
+@pytest.mark.parametrize("action", ["Create", "Update"])
+def test_records_that_the_cluster_publishes_keep_their_id_and_are_not_written(
     action: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(network, "HostedZone", zone := Mock())
@@ -140,9 +141,7 @@ def test_records_that_the_cluster_publishes_keep_their_id_and_are_only_deleted(
     properties |= {"Marker": "blue", "Tls": "on", "PublishWhen": "voting"}
     response = network.handle_dns_records_resource({"RequestType": action, "ResourceProperties": properties})
     assert response.physical_id == "Z1/etcd.internal/etcd-1-blue"
-    assert [call[0] for call in zone.return_value.method_calls] == ["delete_member_records"] * (
-        action == "Delete"
-    )
+    assert zone.return_value.method_calls == []
 
 
 def test_dns_change_is_retried_while_route_53_is_busy(
@@ -172,6 +171,12 @@ def test_dns_change_is_retried_while_route_53_is_busy(
     ]
 
 
+@pytest.fixture
+def _with_empty_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "_read_states", lambda: [State()])
+
+
+@pytest.mark.usefixtures("_with_empty_state")
 def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -200,6 +205,7 @@ def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
     assert (names, checked) == ([], ["Zold"])
 
 
+@pytest.mark.usefixtures("_with_empty_state")
 def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -48,6 +48,7 @@ UPPER_ALARM_THRESHOLDS = {
     "SnapshotUnchecked": 0,
     "HealingOff": 0,
     "RefreshFailed": 0,
+    "DnsFailed": 0,
 }
 LOWER_ALARM_THRESHOLDS = {"CertificateDays": CERTIFICATE_WARNING_DAYS}
 """A cluster metric can fire its alarm in watch.yaml when it is above its upper threshold, or below its lower one."""
@@ -123,6 +124,7 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
     yield Metric("SnapshotUnchecked", "Count", float(bool(find_snapshot_check_problem(observed))))
     yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))
     yield Metric("RefreshFailed", "Count", float(bool(report.refreshing and report.refreshing.alarm)))
+    yield Metric("DnsFailed", "Count", float(bool(observed.dns_problem)))
 
 
 def _build_member_metrics(member: MemberReport) -> Iterator[Metric]:

@@ -95,6 +95,8 @@ class Observations:
     """Why AWS did not return all data about the images."""
     join_problems: tuple[Problem, ...] = ()
     """The settings with which a new member could not join, and the notices about its options."""
+    dns_problem: str = ""
+    """Why the last publication of the voters' addresses has failed, or empty if it has succeeded."""
     size: int = 0
     """The value of ClusterSize. It is 0 during an update or if it is unknown, and then the last reconciled list of
     members counts."""

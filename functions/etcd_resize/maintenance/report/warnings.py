@@ -42,6 +42,7 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
     if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from _find_dns_warnings(observed)
     yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)
     yield from find_early_warnings(observed.evidence, observed.now)
@@ -95,6 +96,12 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     if observed.newest_image and observed.image_creation_times.get(observed.newest_image) is None:
         text = f"new members would get the image {observed.newest_image}, which no longer exists"
         yield Problem("outdated", text, "change ImageId")
+
+
+def _find_dns_warnings(observed: Observations) -> Iterable[Problem]:
+    if observed.dns_problem:
+        text = f"the DNS records may be out of date ({observed.dns_problem})"
+        yield Problem("automatic", text, "the stack tries again every minute")
 
 
 def _find_client_certificate_warnings(

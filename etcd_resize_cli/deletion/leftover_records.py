@@ -1,0 +1,47 @@
+"""Delete the DNS records that outlive the members.
+
+The members keep their names after a failed deletion, which usually takes the Lambda functions with it. No function is
+then left to delete the records when the deletion is repeated.
+"""
+
+from __future__ import annotations
+
+from botocore.exceptions import BotoCoreError, ClientError
+from rich.console import Console
+
+from etcd_resize.aws import format_aws_error, get_error_code
+from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
+from etcd_resize.errors import MalformedRecord
+from etcd_resize.model.records import State
+from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize.planning.dns import find_member_records
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+
+
+def delete_leftover_records(account: Account, stack: Stack, console: Console) -> None:
+    """Delete the records of the members in the stored state, whose instances must be gone. A failure only warns."""
+    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    if not (zone and domain):
+        return
+    route53, key = account.client("route53"), f"{stack.state_prefix}/state.json"
+    try:
+        existing = list_domain_records(route53, zone, domain)
+        if not any("SetIdentifier" in record for record in existing):
+            return
+        response = account.client("s3").get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)
+        state = from_dict(State, parse_json_object(response["Body"].read(), key), key)
+        members = (
+            member
+            for member in (*state.dns_names, *state.abandoned_dns_names)
+            if member.place == (zone, domain)
+        )
+        if records := find_member_records(members, existing, tls=stack.parameters.get("Tls") != "off"):
+            route53.change_resource_record_sets(
+                HostedZoneId=zone, ChangeBatch=build_change_batch((), records)
+            )
+    except (BotoCoreError, ClientError, MalformedRecord) as error:
+        if get_error_code(error) != ZONE_NOT_FOUND_CODE:
+            console.print(
+                f"The hosted zone {zone} may still have the members' records in {domain}: {format_aws_error(error)}"
+            )
