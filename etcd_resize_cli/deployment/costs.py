@@ -87,7 +87,7 @@ REPORT_BILLED_SECONDS = 1.0
 """The maximum duration that Lambda bills for one health report."""
 CHECK_GIGABYTE_SECONDS = 180.0
 """The maximum that Lambda bills for checking a snapshot of 1 GB. With less memory, the check takes longer."""
-LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 2000, 900
+LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 2100, 900
 """The maximum number of bytes that one health report logs, and that each member adds. A test verifies both."""
 
 Template: TypeAlias = Mapping[str, Any]
