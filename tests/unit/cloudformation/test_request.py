@@ -211,7 +211,7 @@ def test_properties_of_earlier_release_are_sufficient(archive: Path) -> None:
     properties = {
         SETTINGS_RESOURCE_TYPE: {**PROPERTY_DEFAULTS, **events.SETTINGS},
         MEMBER_RESOURCE_TYPE: build_member_properties(IDENTITY, Member=str(IDENTITY), Part="1", After=""),
-        CLUSTER_RESOURCE_TYPE: build_cluster_properties([DESIRED_MEMBER]),
+        CLUSTER_RESOURCE_TYPE: {**PROPERTY_DEFAULTS, **build_cluster_properties([DESIRED_MEMBER])},
     }
     assert {resource for resource, _ in named} == {*properties}
     for resource, names in named:
