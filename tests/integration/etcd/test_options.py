@@ -6,9 +6,13 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd import options
 from etcd_resize.instance.instance_files import get_etcd_flag_name
+
+pytestmark = pytest.mark.integration
 
 SAMPLE_VALUES = ("AllAlpha=false", "5s", "200", "5", "true", "map", "info", "basic", "TLS1.3")
 

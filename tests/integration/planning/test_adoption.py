@@ -19,6 +19,8 @@ from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("version", SUPPORTED_ETCD_VERSIONS)
 def test_only_the_traffic_of_clients_is_counted(

@@ -30,6 +30,8 @@ from tests.support.processes.installers import (
 )
 from tests.support.processes.process_stack import ProcessStack
 
+pytestmark = pytest.mark.integration
+
 LOGIN = {"EtcdUser": "root", "EtcdPasswordSecret": "password"}
 CA_LOCATION = "theirs/authority.json"
 
