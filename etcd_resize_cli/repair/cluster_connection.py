@@ -75,13 +75,16 @@ class ClusterConnection:
         if properties["EtcdUser"]:
             user = User(properties["EtcdUser"], self._read_password(properties["EtcdPasswordSecret"]))
         credentials = self._find_client_credentials() if properties["Tls"] == "on" else None
+        addresses = [desired.identity.address for desired in self.desired_members]
         # A former member that has started again without its data has the same cluster ID, but lists no own member.
         if existing := [*filter(None, properties["ExistingEndpoints"].split(","))]:
             with suppress(Refused, Retryable):
                 view = self._members_client.connect(existing, credentials, user).view()
-                if view.has_any_host(desired.identity.address for desired in self.desired_members):
+                if view.has_any_host(addresses):
                     endpoints += existing
-        return self._members_client.connect(endpoints, credentials, user)
+        return self._members_client.connect(
+            endpoints, credentials, user, list_own_addresses=lambda: addresses
+        )
 
     def _find_client_credentials(self) -> Credentials:
         """Return a certificate that the members accept. Raise CommandError if there is none.

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cache, cached_property
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.certificates.authority import CA_DOCUMENT, FUNCTION_DOCUMENT, CertificateAuthority
@@ -228,11 +228,16 @@ class Stack:
                 return user
             return User(settings.user, self.services.secrets.read_password(settings.secret))
 
+        def list_own_addresses() -> tuple[str, ...]:
+            return tuple(self.state.quotas)
+
         return self.services.proxy.connect(
             tuple(dict.fromkeys(endpoints)),
             authority.ensure_function_credentials(renew=renew) if authority else None,
             read_user(),
             read_user,
+            # Only the holder of the lock adds members. Without the lock, each call would read the state from S3.
+            list_own_addresses if hasattr(self, "lock") else cache(list_own_addresses),
         )
 
     def reload_state_and_check_ready_for_change(self, *, is_recovery: bool = False) -> State:

@@ -65,13 +65,16 @@ class ProxyClient:
         credentials: Credentials | None,
         user: User | None,
         reload_user: Callable[[], User | None] = lambda: None,
+        list_own_addresses: Callable[[], Sequence[str] | None] = lambda: None,
     ) -> Gateway:
         """Return a ``Gateway`` for the etcd cluster that has these client URLs. No request is sent yet.
 
         ``credentials`` are for TLS, and ``user`` is the etcd user to log in as. ``reload_user`` reads the user
-        again, because the password may change while the gateway is in use.
+        again, because the password may change while the gateway is in use. ``list_own_addresses`` returns the current
+        addresses of the stack's members, for ``omit_advertised_name``.
         """
-        return Gateway(self, operations.EtcdAccess(tuple(endpoints), credentials, user), reload_user)
+        access = operations.EtcdAccess(tuple(endpoints), credentials, user)
+        return Gateway(self, access, reload_user, list_own_addresses)
 
     def get_instance_statuses(self, identities: Iterable[Identity]) -> dict[Identity, InstanceStatus]:
         """Ask the agent on each member's instance for its status, and return the statuses by member.
@@ -115,6 +118,7 @@ class ProxyClient:
         access: operations.EtcdAccess | None = None,
         removed_members: Mapping[str, int] | None = None,
         instances: Sequence[Identity] | None = None,
+        own_addresses: Sequence[str] | None = None,
     ) -> Mapping[str, Any]:
         """Invoke the proxy function, and return its raw response. ``ProxyEvent`` describes the optional arguments.
 
@@ -124,7 +128,13 @@ class ProxyClient:
         started_at, changes = self.clock.monotonic(), request.changes
         deadline = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS if changes else None
         event = operations.ProxyEvent(
-            request.wire_name, to_arguments(request), access, removed_members, deadline, instances
+            request.wire_name,
+            to_arguments(request),
+            access,
+            removed_members,
+            deadline,
+            instances,
+            own_addresses,
         )
         while True:
             try:
@@ -158,9 +168,14 @@ class Gateway:
     """
 
     def __init__(
-        self, proxy: ProxyClient, access: operations.EtcdAccess, reload_user: Callable[[], User | None]
+        self,
+        proxy: ProxyClient,
+        access: operations.EtcdAccess,
+        reload_user: Callable[[], User | None],
+        list_own_addresses: Callable[[], Sequence[str] | None],
     ) -> None:
         self._proxy, self._access, self._reload_user = proxy, access, reload_user
+        self._list_own_addresses = list_own_addresses
         self._removed_members: Mapping[str, int] = {}
         self._required_index_by_learner: dict[int, int] = {}
         """The Raft index that each learner must apply before its promotion, by member ID."""
@@ -346,7 +361,9 @@ class Gateway:
         """
 
         def send() -> ResponseT:
-            response = self._proxy.send_request(request, self._access, self._removed_members, instances)
+            response = self._proxy.send_request(
+                request, self._access, self._removed_members, instances, self._list_own_addresses()
+            )
             self._removed_members = response.get("left", self._removed_members)
             return _unwrap_response(request, response)
 

@@ -57,6 +57,8 @@ class ProxyEvent:
     """The deadline for starting a change, on the proxy function's clock."""
     instances: Sequence[Identity] | None = None
     """The instances whose statuses ``Examine`` reads. Release 0.6 would reject them as an argument."""
+    own_addresses: Sequence[str] | None = None
+    """The addresses of the stack's members, or None if the caller does not tell, like release 0.9."""
 
 
 class ProxyOperation(Operation[ResponseT]):

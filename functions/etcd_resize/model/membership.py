@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from ipaddress import ip_address
@@ -453,6 +453,28 @@ def _parse_member(raw_member: Any) -> Member:
         peer_urls=tuple(raw_member.peerURLs),
         client_urls=tuple(raw_member.clientURLs),
         is_learner=raw_member.isLearner,
+    )
+
+
+def omit_advertised_name(member: Member, own_addresses: Collection[str] | None) -> Member:
+    """Return a member of the stack with only its address as client URL, and any other member unchanged.
+
+    The stack's members also advertise the cluster's DNS name, which is meant for clients. It leads to any member, or
+    even to another cluster after a change of ``Domain``. And if it is looked up before it is published, resolvers
+    cache the miss for minutes.
+
+    If ``own_addresses`` is None, every member counts as the stack's that advertises the address of its peer URL.
+    """
+    address_urls = {
+        build_client_url(address, tls=is_tls(peer_url))
+        for peer_url in member.peer_urls
+        if is_ip_address(address := parse_host(peer_url))
+        and (own_addresses is None or address in own_addresses)
+    }
+    if address_urls.isdisjoint(member.client_urls):
+        return member
+    return replace(
+        member, client_urls=tuple(url for url in member.client_urls if is_ip_address(parse_host(url)))
     )
 
 

@@ -134,6 +134,25 @@ def test_one_reachable_client_url_is_enough(
     assert wait_for_voter_names(old) == ["etcd-1", "old"]
 
 
+def test_the_name_of_a_member_counts_only_outside_the_stack(
+    start: StartMember, join: CreateStack, addresses: list[str]
+) -> None:
+    address_url, name_url = build_client_url(addresses[0]), f"http://localhost:{find_free_port()}"
+    stack = join(start(client=f"{address_url},{name_url}"))
+    stack.resize(1)
+    assert (
+        f"clientURLs={address_url},{name_url} "
+        in stack.send_cluster_event(stack.member_entries)["MemberList"]
+    )
+    owner = stack.create_services().proxy.connect(
+        [address_url], None, None, list_own_addresses=lambda: addresses
+    )
+    assert {url for member in owner.view().members for url in member.client_urls} == {
+        address_url,
+        *stack.endpoints,
+    }
+
+
 def test_dead_unmanaged_member_is_reported_before_an_instance_is_created(
     start: StartMember, join: CreateStack
 ) -> None:

@@ -37,6 +37,7 @@ from etcd_resize.model.membership import (
     build_cluster_view,
     build_probe,
     get_probe_problem,
+    omit_advertised_name,
     replace_probe_problem,
     select_newest_member_list,
 )
@@ -72,6 +73,8 @@ class ClusterSession:
         """
         self._seed_endpoints = tuple(endpoints)
         self._credentials, self._user, self._interceptor = credentials, user, TokenInterceptor()
+        self.own_addresses: Collection[str] | None = None
+        """The addresses of the stack's members, whose DNS names are neither probed nor listed in a view."""
         self._discovered_endpoints: tuple[str, ...] = ()
         self._connections: dict[str, Connection] = {}
         self._pool = ThreadPoolExecutor(max_workers=8, thread_name_prefix="etcd-probe")
@@ -100,7 +103,10 @@ class ClusterSession:
         if cluster_id:
             probes |= self._probe_hanging_endpoints_with_own_tokens(probes)
         reference = choose_reference_probe(probes, self._seed_endpoints, cluster_id)
-        members = select_newest_member_list(mask_other_clusters(probes, reference))
+        members = tuple(
+            omit_advertised_name(member, self.own_addresses)
+            for member in select_newest_member_list(mask_other_clusters(probes, reference))
+        )
         for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
             # A new member has started at this URL.
             if self._removed_id_by_url.get(url, member_id) != member_id:
