@@ -14,6 +14,7 @@ from etcd_resize.instance import base_user_data
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import ManagedMember, MemberRecord, State
+from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize_cli.errors import CommandError
 
 UNKNOWN_EXPIRY_TIMESTAMP = 4_102_444_800.0
@@ -42,7 +43,8 @@ def rebuild_member_record(
     """Rebuild the record that the stack's bucket holds for a member, from the attributes of its EC2 instance.
 
     The settings with which the instance was created are only partly known, so the current settings fill the gaps.
-    The release is left empty, so that the output ``Outdated`` lists the member until it is replaced.
+    The release and the advertised name are left empty, so that the output ``Outdated`` lists the member until it is
+    replaced.
     """
     attributes = {
         "ImageId": instance.image,
@@ -70,7 +72,7 @@ def rebuild_member_record(
         **OPTIONAL_OPTION_DEFAULTS,
         **etcd_options,
     }
-    creation_settings |= {"EtcdVersion": version or releases.DISTRIBUTION, "Release": ""}
+    creation_settings |= {"EtcdVersion": version or releases.DISTRIBUTION, "Release": "", ADVERTISED_NAME: ""}
     return MemberRecord("added", "", tuple(response_data.items()), tuple(creation_settings.items()))
 
 

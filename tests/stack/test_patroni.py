@@ -28,7 +28,7 @@ from tests.support.patroni.servers import (
     Primary,
     Settings,
 )
-from tests.support.processes.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
+from tests.support.processes.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
 from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
@@ -51,8 +51,10 @@ class PatroniStack:
         self.world.resize(size, **parameters)
         self.desk.run_commands([self.world.playground.get_outputs("etcd")["ClientBundleCommand"]])
 
-    def create_node(self, kind: type[N], name: str, scope: str, version: str, **dynamic: object) -> N:
-        etcd = BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, str(self.desk.folder / "etcd-client"))
+    def create_node(
+        self, kind: type[N], name: str, scope: str, version: str, section: str = BY_NAME, /, **dynamic: object
+    ) -> N:
+        etcd = section.replace(DOCUMENTED_BUNDLE_FOLDER, str(self.desk.folder / "etcd-client"))
         settings = Settings(scope, etcd, version, dynamic, self.world.playground.in_vpc_prefix)
         node = kind(settings, self.desk.folder / scope / name, self.addresses.pop())
         self.cleanup.callback(node.tear_down)
@@ -146,6 +148,25 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
     for primary in primaries:
         primary.wait_for_renewal()
         primary.assert_still_writing()
+
+
+@pytest.mark.long
+def test_patroni_that_asks_etcd_for_its_members_keeps_its_primary(stack: PatroniStack) -> None:
+    """The members also advertise the cluster's name, which no longer resolves after a change of the domain."""
+    sections = {"hosts": BY_NAME.replace("  use_proxies: true\n", ""), "srv": BY_SRV}
+    assert "use_proxies" not in sections["hosts"]
+    stack.create(3, StabilizationSeconds="5")  # Use the default.
+    primaries = [
+        stack.create_node(Primary, "a", f"{name}-{version.replace('.', '')}", version, section)
+        for version in tools.TESTED_PATRONI_VERSIONS
+        for name, section in sections.items()
+    ]
+    run_for_each(Primary.start, primaries)
+    for change in ("replace --all", "deploy Domain=other.internal", "replace etcd-1"):
+        stack.desk.deploy([f"etcd-resize {change}"])
+        for primary in primaries:
+            primary.wait_for_renewal()
+            primary.assert_still_writing()
 
 
 @pytest.mark.long

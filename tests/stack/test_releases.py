@@ -348,7 +348,8 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
     revoke_rules(world, "MemberSecurityGroup", "ingress", port=2378)
     assert "has no rule" not in follow_advice(shell, shell.run_commands(["! etcd-resize status"]))
 
-    assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
+    # The new member advertises the cluster's name, too.
+    assert playground.deploy(world.stack, {"ClusterSize": "2", "Replace1": "green"}).ok
     start = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
     released_command = shlex.join(
         ["env", f"PYTHONPATH={release.folder}:{release.folder}/functions", sys.executable, "-P", "-c", start]

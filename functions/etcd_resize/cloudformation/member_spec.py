@@ -13,7 +13,7 @@ from etcd_resize.etcd.options import build_option_variables, format_etcd_options
 from etcd_resize.etcd.tuning import build_raft_log_settings, build_settings_for_many_clients
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity, build_metrics_url
-from etcd_resize.model.specs import EtcdSource, MemberSpec
+from etcd_resize.model.specs import ADVERTISED_NAME, EtcdSource, MemberSpec
 
 
 class TrustSource(Protocol):
@@ -59,6 +59,7 @@ def build_member_spec(
         peer_common_name=authority.get_peer_common_name() if authority else "",
         client_cert_auth=settings.client_cert_auth,
         option_variables=build_option_variables(settings.etcd_options, etcd.version),
+        advertised_name=dict(settings.launch_settings).get(ADVERTISED_NAME, ""),
     )
 
 

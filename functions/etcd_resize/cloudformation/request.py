@@ -31,7 +31,7 @@ from etcd_resize.model.parsers import (
 )
 from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
 from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
-from etcd_resize.model.specs import EtcdVersion, ReleaseArchive
+from etcd_resize.model.specs import ADVERTISED_NAME, EtcdVersion, ReleaseArchive
 
 SETTINGS_RESOURCE_TYPE = "Custom::EtcdSettings"
 MEMBER_RESOURCE_TYPE = "Custom::EtcdMember"
@@ -383,6 +383,9 @@ def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, st
     ``BaseUserData`` is represented only by its hash, because it may contain secrets. EtcdVersion is omitted if the
     user has not requested a specific version, because any version is then acceptable. The domain is omitted if the
     members have no certificates.
+
+    Members that join an existing cluster advertise no name. That cluster's clients may be unable to resolve it, and
+    could look it up before it is published.
     """
     release = values["EtcdRelease"]
     base_user_data = values["BaseUserData"] if isinstance(values["BaseUserData"], bytes) else b""
@@ -395,6 +398,7 @@ def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, st
         ("EtcdImage", values["EtcdImage"]),
         *((name, str(values[name])) for name in _INSTANCE_PARSERS),
         *((("Domain", values["Domain"]),) if values["Domain"] and values["Tls"] else ()),
+        *(() if values["ExistingEndpoints"] else ((ADVERTISED_NAME, values["Domain"]),)),
         *((name, str(values[name])) for name in ETCD_OPTIONS),
         ("EtcdOptions", format_etcd_options(values["EtcdOptions"])),
         ("ClientCertAuth", "on" if values["ClientCertAuth"] else "off"),

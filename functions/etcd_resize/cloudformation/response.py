@@ -288,8 +288,10 @@ def truncate_attributes(
 
 def build_cluster_attributes(view: ClusterView) -> dict[str, str]:
     """Build the attributes of the ``Cluster`` resource that describe the running cluster."""
+    # The members of another stack all advertise the name of their cluster.
+    client_urls = dict.fromkeys(url for member in view.voters for url in member.client_urls)
     return {
-        "Endpoints": ",".join(url for member in view.voters for url in member.client_urls),
+        "Endpoints": ",".join(client_urls),
         "InitialCluster": ",".join(
             f"{member.name}={url}" for member in view.voters for url in member.peer_urls
         ),

@@ -15,7 +15,7 @@ from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.serialization import json_keys
-from etcd_resize.model.specs import DEFAULT_ROOT_DEVICE, ArchiveChecksums, RestoreSnapshot
+from etcd_resize.model.specs import ADVERTISED_NAME, DEFAULT_ROOT_DEVICE, ArchiveChecksums, RestoreSnapshot
 
 MEMBER_NUMBERS = range(1, 8)
 """The numbers that the members of a stack can have."""
@@ -158,10 +158,16 @@ class ManagedMember:
     def launch_settings(self) -> dict[str, str]:
         """Return the stack settings with which the member's instance was launched, by property name.
 
-        Older releases of etcd-resize did not record ``Domain``, ``Release`` and the optional etcd options. If they
-        are missing, the first two are empty, and the options have their default values.
+        Older releases of etcd-resize did not record ``Domain``, ``Release``, ``AdvertisedName`` and the optional etcd
+        options. If they are missing, the first three are empty, and the options have their default values.
         """
-        return {"Domain": "", "Release": "", **LAUNCH_SETTING_DEFAULTS, **dict(self.settings)}
+        return {
+            "Domain": "",
+            "Release": "",
+            ADVERTISED_NAME: "",
+            **LAUNCH_SETTING_DEFAULTS,
+            **dict(self.settings),
+        }
 
     @property
     def image(self) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.membership import Identity, build_client_url
 
 ArchiveChecksums: TypeAlias = Mapping[str, Mapping[str, str]]
 """The SHA-256 checksums of etcd's Linux archives, by version and then by architecture."""
@@ -76,6 +76,8 @@ upload their data (before 0.6.0), accept unsigned commands (before 0.7.0), or ca
 member keeps the programs that its instance was created with, so the output ``Outdated`` lists the members with older
 programs.
 """
+ADVERTISED_NAME = "AdvertisedName"
+"""The launch setting with the DNS name that a member advertises beside its address. It is empty if there is none."""
 DEFAULT_ROOT_DEVICE = "/dev/xvda"
 """The root device of most images, including those of Debian, Flatcar and Fedora CoreOS, but not those of Ubuntu."""
 INSTANCE_CONFIG_DIR = "/etc/etcd-resize"
@@ -126,6 +128,12 @@ class MemberSpec:
     """Whether a client's certificate names its user. The trusted CA makes etcd require a certificate in either case."""
     option_variables: tuple[tuple[str, str], ...] = ()
     """The variables from the parameter ``EtcdOptions``, which ``BaseUserData`` cannot override."""
+    advertised_name: str = ""
+    """The cluster's DNS name, which the member advertises beside its address, or empty for none.
+
+    A client that replaces its endpoints with the advertised URLs needs one that outlives all current members. The
+    member's own name would be advertised before it is published, and resolvers would cache the miss.
+    """
 
     def build_etcd_environment(
         self, data_dir: str = "/var/lib/etcd/default", folder: str = INSTANCE_CONFIG_DIR
@@ -135,13 +143,16 @@ class MemberSpec:
         ``folder`` is the directory in which etcd finds its certificates. See
         https://etcd.io/docs/v3.5/op-guide/configuration/.
         """
+        client_hosts = filter(None, (self.identity.address, self.advertised_name))
         return {
             "ETCD_NAME": self.identity.name,
             "ETCD_DATA_DIR": data_dir,
             "ETCD_LISTEN_PEER_URLS": self.identity.peer_url,
             "ETCD_LISTEN_CLIENT_URLS": self.identity.client_url,
             "ETCD_INITIAL_ADVERTISE_PEER_URLS": self.identity.peer_url,
-            "ETCD_ADVERTISE_CLIENT_URLS": self.identity.client_url,
+            "ETCD_ADVERTISE_CLIENT_URLS": ",".join(
+                build_client_url(host, tls=self.identity.tls) for host in client_hosts
+            ),
             "ETCD_INITIAL_CLUSTER_TOKEN": self.token,
             **(self._build_tls_environment(folder) if self.ca_certificate else {}),
             **dict(self.settings),

@@ -23,7 +23,7 @@ def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
     # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
     machines.send_signal(machine, signal.SIGTERM)
     wait_until(lambda: not process.exists(), "its etcd ends")
-    url = environment["ETCD_ADVERTISE_CLIENT_URLS"]
+    url = environment["ETCD_LISTEN_CLIENT_URLS"]
     with (machine.folder / "alone.log").open("wb") as log:
         etcd = subprocess.Popen([program, "--force-new-cluster"], env=environment, stdout=log, stderr=log)
     try:

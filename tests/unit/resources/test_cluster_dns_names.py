@@ -48,7 +48,8 @@ def test_existing_members_get_new_dns_names_in_certificates_immediately() -> Non
     members = world.create_cluster(2)
     assert world.send_settings_event(Domain="Etcd.Internal")["Domain"] == DOMAIN
     answered = world.send_cluster_event(members, "named")
-    assert (answered["Outdated"], answered["Endpoints"]) == ("none", ENDPOINTS_BY_NAME)
+    assert answered["Outdated"] == "etcd-1 (AdvertisedName); etcd-2 (AdvertisedName)"
+    assert answered["Endpoints"] == ENDPOINTS_BY_NAME
     for machine in world.machines.values():
         signed = x509.load_pem_x509_certificate(machine.certificate.encode())
         names = signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -62,17 +63,18 @@ def test_endpoints_have_addresses_until_members_of_release_0_2_are_replaced() ->
         machine.certificate = ""  # instances of release 0.2 do not answer on port 2378
     world.send_settings_event(Domain=DOMAIN)
     answered = world.send_cluster_event(members, "named")
-    assert answered["Outdated"] == "etcd-1 (Domain); etcd-2 (Domain)"
+    assert answered["Outdated"] == "etcd-1 (Domain, AdvertisedName); etcd-2 (Domain, AdvertisedName)"
     assert answered["Endpoints"] == ENDPOINTS_BY_ADDRESS
     half = [members[0], world.launch_member("etcd-2")]
     answered = world.send_cluster_event(half, "half")
-    assert answered["Outdated"] == "etcd-1 (Domain)"
+    assert answered["Outdated"] == "etcd-1 (Domain, AdvertisedName)"
     assert answered["Endpoints"] == "https://10.0.0.2:2379,https://10.0.0.4:2379"
     answered = world.send_cluster_event([world.launch_member("etcd-1"), half[1]], "all")
     assert answered["Outdated"] == "none"
     assert answered["Endpoints"] == ENDPOINTS_BY_NAME
     world.send_settings_event(Domain="")
-    assert world.send_cluster_event([world.launch_member("etcd-1"), half[1]], "off")["Outdated"] == "none"
+    answered = world.send_cluster_event([world.launch_member("etcd-1"), half[1]], "off")
+    assert answered["Outdated"] == "etcd-2 (AdvertisedName)"
 
 
 def test_without_tls_names_are_used_immediately_and_foreign_members_keep_addresses() -> None:

@@ -41,6 +41,28 @@ def test_member_of_older_release_has_defaults_of_newer_options() -> None:
     assert world.send_cluster_event(members, "second")["Outdated"] == "etcd-1 (MaxRequestBytes)"
 
 
+@pytest.mark.parametrize(
+    ("dialect", "version"),
+    [("cloud-init", "3.6.17"), ("ignition", "3.7.4"), ("coreos-cloudinit", "distribution")],
+)
+def test_only_a_new_member_advertises_a_new_cluster_name(dialect: str, version: str) -> None:
+    world = FakeStack(settings={"Dialect": dialect, "EtcdVersion": version})
+    first = world.send_member_event(IDENTITY)
+    world.send_settings_event(Domain="Etcd.Internal")
+    assert world.send_member_event(IDENTITY, "Update") == first
+    text = world.render_user_data(Identity("etcd", "etcd-3", "10.0.0.78"))
+    # Ignition compresses the documents that it merges.
+    for packed in re.findall(r"base64,([A-Za-z0-9+/=]+)", text):
+        text += gzip.decompress(base64.b64decode(packed)).decode()
+    assert "http://10.0.0.78:2379,http://etcd.internal:2379" in text
+
+
+def test_member_that_joins_an_existing_cluster_advertises_no_name() -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1"})
+    world.send_settings_event(Domain="etcd.internal")
+    assert "etcd.internal" not in world.render_user_data(IDENTITY)
+
+
 def test_newer_option_in_user_document_stays() -> None:
     """Until release 0.4, BaseUserData was the only place to set this option."""
     own = "#cloud-config\nwrite_files: [{path: /etc/default/etcd, content: ETCD_MAX_REQUEST_BYTES=9}]"
