@@ -35,6 +35,7 @@ from etcd_resize_cli.deployment import (
     preflight,
     preview,
     release_template,
+    replacement,
     risks,
 )
 from etcd_resize_cli.deployment.drift import Drift
@@ -249,6 +250,9 @@ class StackChanger:
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
         if stack and (advice := describe_disabled_rollback(stack)):
             self.echo(advice)
+        if stack and risks.replaces_all_members(stack, requested):
+            state = replacement.try_read_state(self.account, stack)
+            announce_risks(risks.describe_discovery_risk(stack, requested, state), wait=False)
         change_set = client.create_change_set(
             StackName=self.name,
             ChangeSetName=f"etcd-resize-{time.time_ns()}",

@@ -1,15 +1,15 @@
-"""Build the stack parameters that replace members, and read the settings that new members get."""
+"""Build the stack parameters that replace members, and read the stored settings of current and new members."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code
-from etcd_resize.errors import Missing
+from etcd_resize.errors import MalformedRecord, Missing
 from etcd_resize.etcd.releases import substitute_architecture_in_url
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, StoredSettings
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, State, StoredSettings
 from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.assignments import split_words
@@ -51,6 +51,16 @@ def get_cpu_architecture(account: Account, stack: Stack) -> str:
     """Return the CPU architecture that new members get, ``amd64`` or ``arm64``, or an empty string if it is unknown."""
     settings = _read_stored_settings(account, stack)
     return substitute_architecture_in_url("{arch}", settings.architecture) if settings else ""
+
+
+def try_read_state(account: Account, stack: Stack) -> State | None:
+    """Return the cluster's stored state, or None if it cannot be read for any reason."""
+    key = f"{stack.state_prefix}/state.json"
+    try:
+        response = account.client("s3").get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)
+        return from_dict(State, parse_json_object(response["Body"].read(), key), key)
+    except (BotoCoreError, ClientError, CommandError, MalformedRecord):
+        return None
 
 
 def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | None:

@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.records import State
 from etcd_resize.model.report import HealthReport
+from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment.preview import find_replaced_member_numbers
 
 SMALLEST_REDUNDANT_SIZE = 3
 """The smallest number of members that keeps its quorum after the loss of one."""
+DISCOVERY_HELP = "docs/guides/replacing.md#programs-that-ask-etcd-for-its-members"
 
 
 def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
@@ -41,6 +45,40 @@ def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
             f"{stack.name} moves from etcd {old} to {new}. Once all members run a newer minor version, the stack"
             f" cannot return to {old}."
         )
+
+
+def replaces_all_members(stack: Stack, requested: Mapping[str, str]) -> bool:
+    """Return whether an update to the ``requested`` parameters keeps none of the stack's current members."""
+    after = {**stack.parameters, **requested}
+    sizes = [parameters.get("ClusterSize", "") for parameters in (stack.parameters, after)]
+    if not all(size.isdecimal() for size in sizes):
+        return False
+    staying = range(1, min(map(int, sizes)) + 1)
+    return find_replaced_member_numbers(stack.parameters, after, staying) == [*staying]
+
+
+def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: State | None) -> Iterator[str]:
+    """Yield a description if none of the URLs that the members advertise may outlive the replacement of all members.
+
+    ``state`` is the cluster's stored state, or None if it cannot be read.
+    """
+    if state and state.external_endpoints:
+        return  # The members outside the stack stay.
+    domain_parameter = stack.parameters.get("Domain", "")
+    keeps_domain = requested.get("Domain", domain_parameter) == domain_parameter
+    domain = stack.outputs.get("Domain", "") if keeps_domain else ""
+    if not domain or (
+        state and all(member.launch_settings[ADVERTISED_NAME] != domain for member in state.members)
+    ):
+        cause = "advertise no DNS name that outlives them"
+    elif state is None:
+        cause = "may advertise no DNS name that outlives them"
+    else:
+        return
+    yield (
+        f"The current members {cause}, so afterwards restart each program that takes its endpoints from etcd only"
+        f" once, like Vault ({DISCOVERY_HELP})."
+    )
 
 
 def describe_data_risk(report: HealthReport) -> Iterator[str]:

@@ -58,6 +58,9 @@ class FakeAccount:
     def get_parameters(self, **_: object) -> dict[str, list[str]]:
         return {"InvalidParameters": []}
 
+    def get_object(self, **_: str) -> None:
+        raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject")
+
     def get_service_quota(self, **_: str) -> dict[str, Any]:
         return {"Quota": {} if self.quota is None else {"Value": float(self.quota)}}
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.records import AutomaticReplacement, ManagedMember, State
+from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.risks import describe_risks
+from etcd_resize_cli.deployment.risks import describe_discovery_risk, describe_risks, replaces_all_members
 
 
 @pytest.mark.parametrize(
@@ -28,3 +31,52 @@ def test_only_lost_redundancy_and_a_new_minor_version_are_risks(
 ) -> None:
     stack = Stack("etcd", "", "", {"ClusterSize": size, "EtcdVersion": ""}, {"EtcdVersion": "3.6.17"})
     assert [risk in text for text in describe_risks(stack, requested)] == [True] * bool(risk)
+
+
+NAMED_STACK = Stack("etcd", "", "", {"ClusterSize": "2", "Domain": ""}, {"Domain": "etcd.internal"})
+
+
+def build_state(*advertised_names: str | None, endpoints: str = "") -> State:
+    """Build a state with one member for each name. None stands for a member of release 0.9."""
+    members = tuple(
+        ManagedMember(
+            DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}"),
+            settings=() if name is None else ((ADVERTISED_NAME, name),),
+        )
+        for number, name in enumerate(advertised_names, 1)
+    )
+    return State(members=members, response=(("Endpoints", endpoints),))
+
+
+@pytest.mark.parametrize(
+    ("requested", "expected"),
+    [
+        ({"Members": "green"}, True),
+        ({"AutomaticReplacement": str(AutomaticReplacement(1, ()))}, True),
+        ({"Replace1": "green", "ClusterSize": "1"}, True),
+        ({"Members": "green", "ClusterSize": "5"}, True),
+        ({"Replace1": "green"}, False),
+        ({"ClusterSize": "1"}, False),
+        ({"ClusterSize": "one"}, False),
+    ],
+)
+def test_an_update_replaces_all_members_if_none_stays(requested: dict[str, str], *, expected: bool) -> None:
+    assert replaces_all_members(NAMED_STACK, requested) == expected
+
+
+@pytest.mark.parametrize(
+    ("state", "requested", "warning"),
+    [
+        (build_state(None, None), {}, "members advertise no"),
+        (build_state("old.internal", ""), {}, "members advertise no"),
+        (build_state("etcd.internal"), {"Domain": "off"}, "members advertise no"),
+        (None, {}, "members may advertise no"),
+        (build_state(None, "etcd.internal"), {"Domain": ""}, ""),
+        (build_state(None, endpoints="http://10.9.0.1:2379"), {}, ""),
+    ],
+)
+def test_a_replacement_of_all_members_is_a_risk_unless_an_advertised_url_stays(
+    state: State | None, requested: dict[str, str], warning: str
+) -> None:
+    descriptions = describe_discovery_risk(NAMED_STACK, requested, state)
+    assert [warning in text for text in descriptions] == [True] * bool(warning)
