@@ -66,7 +66,10 @@ terraform: .tools/terraform/stamp ## download OpenTofu and the AWS provider for 
 .PHONY: kubernetes
 kubernetes: .tools/kubernetes/stamp ## download kube-apiserver and kubeadm for the tests, if micromamba is installed
 
-.tools/terraform/stamp .tools/kubernetes/stamp: scripts/tools/conda.sh
+.PHONY: vault
+vault: .tools/vault/stamp ## download Vault for the tests, if micromamba is installed
+
+.tools/terraform/stamp .tools/kubernetes/stamp .tools/vault/stamp: scripts/tools/conda.sh
 	@sh $< $(notdir $(@D))
 
 .PHONY: client-libraries
@@ -219,7 +222,7 @@ test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root 
 
 .PHONY: test-long
 test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes client-libraries
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 
@@ -230,7 +233,7 @@ test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no
 
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes client-libraries
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
 	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
