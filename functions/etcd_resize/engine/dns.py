@@ -18,7 +18,8 @@ from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.engine.dns_deletion import delete_member_records
-from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.engine.rollback import ask_whether_stack_rolls_back
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
 from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key
 from etcd_resize.model.membership import ClusterView
@@ -124,11 +125,7 @@ class DnsPublisher:
             before.get(name, "") == after.get(name, "") for name in ("Domain", "HostedZoneId")
         ):
             return False
-        try:
-            return "ROLLBACK" not in stack.services.stacks.describe(self._request.stack_id).status
-        except Refused as reason:
-            logger.warning("cannot check whether the stack is rolling back: %s", reason)
-            return False
+        return ask_whether_stack_rolls_back(stack.services, self._request) is False
 
     def _publish_new_names(self) -> None:
         """Write the first records in a new domain, and raise Refused if Route 53 does not accept them.
@@ -162,7 +159,7 @@ class DnsPublisher:
         is_managed = any(member.address in step.leaving for member in self._stack.state.dns_names)
         self._withdrawal = self._last_change if is_managed and not self._error else None
         self._publication = replace(self._publication, withdrawn=self._publication.withdrawn | step.leaving)
-        if self._error and get_error_code(self._error) != ZONE_NOT_FOUND_CODE and self._may_refuse:
+        if self._error and get_error_code(self._error) != ZONE_NOT_FOUND_CODE and self._must_withdraw:
             reason = f"the leaving members' addresses are still in DNS: {self._error.problem.text}"
             self._publication = replace(self._publication, blocker=Refuse(reason, self._error.problem.remedy))
 
@@ -208,11 +205,6 @@ class DnsPublisher:
         except Refused as reason:
             logger.warning("%s", reason.full_message)
         self._stack.lock.write_state(replace(state, dns_names=(), abandoned_dns_names=state.dns_names))
-
-    @cached_property
-    def _may_refuse(self) -> bool:
-        """Return whether the withdrawal may fail this event. Only the stack's status reveals some rollbacks."""
-        return self._must_withdraw and not is_rollback_request(self._stack.services, self._request, None)
 
     def _reconcile_records(
         self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False, is_guess: bool = False
@@ -293,12 +285,12 @@ class DnsPublisher:
         if withdrawal.in_sync_at is None:
             waited = now - withdrawal.submitted_at
             if waited < dns.PROPAGATION_SECONDS or (
-                self._may_refuse and waited < dns.PROPAGATION_TIMEOUT_SECONDS
+                self._must_withdraw and waited < dns.PROPAGATION_TIMEOUT_SECONDS
             ):
                 return Wait(
                     "propagation", PROPAGATION_REASON, poll_quickly=True, restarts_stabilization=False
                 )
-            if self._may_refuse:
+            if self._must_withdraw:
                 reason = f"Route 53 has not withdrawn the leaving members' addresses after {waited:.0f} s"
                 return Refuse(reason, RETRY_LATER_REMEDY)
             withdrawal.in_sync_at = now

@@ -8,13 +8,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cache
 
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import (
@@ -91,21 +90,14 @@ class StepExecutor:
     _drained_member_ids: set[int] = field(default_factory=set)
     """The IDs of the members for which a drain was already attempted."""
 
-    def open_gate(self, gateway: Gateway, *, is_rollback: bool = False) -> PlanGate:
+    def open_gate(self, gateway: Gateway, *, is_rollback: bool) -> PlanGate:
         """Return the gate for this event's disruptive steps.
 
         An update waits for the lock as long as it has time. A rollback or a recovery overtakes the holder.
-        ``is_rollback`` can be false in the rollback of a growth, which looks like a shrink, so CloudFormation is
-        asked, too.
         """
 
-        @cache
         def may_overtake() -> bool:
-            return (
-                is_rollback
-                or self.stack.state.recovery.unfinished
-                or is_rollback_request(self.stack.services, self.request, None)
-            )
+            return is_rollback or self.stack.state.recovery.unfinished
 
         return PlanGate(
             self.stack, gateway, "a change of the stack", lock_timeout=float("inf"), may_overtake=may_overtake

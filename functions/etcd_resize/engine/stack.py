@@ -33,24 +33,6 @@ from etcd_resize.planning.health.trends import add_planned_restarts
 logger = logging.getLogger(__name__)
 
 
-def is_rollback_request(
-    services: Services, request: Request, current_settings: StoredSettings | None
-) -> bool:
-    """Return whether this CloudFormation Update is part of a stack rollback.
-
-    The Lambda function never refuses a rollback.
-
-    The function has no permission to describe a stack that uses it from outside, as
-    ``examples/one-more-member.yaml`` does. Such an Update counts as a rollback if it returns to the settings that
-    preceded ``current_settings``.
-    """
-    try:
-        return "ROLLBACK" in services.stacks.describe(request.stack_id).status
-    except Refused as reason:
-        logger.warning("cannot check whether the stack is rolling back: %s", reason)
-        return current_settings is not None and current_settings.previous_properties == request.raw_properties
-
-
 def with_published_etcd_releases(settings: Settings, published: ArchiveChecksums) -> Settings:
     """Return a copy of the settings in which ``published`` is the table of etcd releases found on GitHub.
 

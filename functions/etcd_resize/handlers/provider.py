@@ -40,8 +40,9 @@ from etcd_resize.cloudformation.request import (
     parse_request,
 )
 from etcd_resize.engine.deletion import ensure_state_exists_before_deletion
+from etcd_resize.engine.rollback import is_rollback_request
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
-from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import (
     REPORT_BUG_REMEDY,
     EtcdResizeError,

@@ -14,8 +14,9 @@ from dataclasses import replace
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.plan_gate import PlanGate
+from etcd_resize.engine.rollback import is_rollback_request
 from etcd_resize.engine.services import Attributes, Services
-from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance import offsite_copies
@@ -298,7 +299,8 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
         return
     lock.write_state(replace(state, settled=False, ca_rotation_pending=True))
     gateway = stack.connect_to_endpoints(state.endpoints)
-    gate = executor.open_gate(gateway)
+    is_rollback = is_rollback_request(stack.services, executor.request, None)
+    gate = executor.open_gate(gateway, is_rollback=is_rollback)
     rotation = AuthorityRotation(stack, authority, gateway, gate)
     loop = executor.create_loop(
         gateway,

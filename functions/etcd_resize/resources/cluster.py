@@ -20,6 +20,7 @@ from etcd_resize.engine.deletion import take_final_snapshot_and_unprotect_instan
 from etcd_resize.engine.departure import DepartedMemberAlarms, delete_stack_keys
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.rollback import is_rollback_of_members
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, OutOfTime, Refused, Retryable, Unreached
@@ -91,7 +92,9 @@ class ClusterReconciler:
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
         self._unhealthy_since: dict[int, float] = {}
         """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
-        self._is_rollback = False
+        self._is_rollback = not self._stack.state.recovery.unfinished and is_rollback_of_members(
+            self._services, self._request, self._stack.state, self._desired_members
+        )
         self._last_view: ClusterView | None = None
         self._final_view: ClusterView | None = None
         """The view with which a resize has completed."""
@@ -125,13 +128,6 @@ class ClusterReconciler:
         if state.recovery.unfinished:
             logger.warning("the rollback leaves the cluster as it is: its repair or restore has not finished")
             return self._ensure_dns_names_and_build_response()
-        shrinks = {*desired_entries} < {str(managed.desired) for managed in state.members}
-        # A return to the previous list of members is usually a rollback. The exception is a smaller list, which the
-        # user may really want, and which may be refused. If the list contains an instance whose member has left, it
-        # is a rollback, because CloudFormation deletes such an instance after a successful update.
-        self._is_rollback = state.reconciled_member_lists[:1] == (desired_entries,) or (
-            desired_entries in state.reconciled_member_lists and not shrinks
-        )
         if (
             state.reconciled_member_lists[:1] == (desired_entries,)
             and state.settled

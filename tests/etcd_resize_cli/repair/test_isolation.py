@@ -372,3 +372,16 @@ def test_command_blames_no_firewall_for_a_split_in_a_stack_of_release_0_8() -> N
     assert finding.text == "the endpoints belong to different clusters: etcd-1 to bad, etcd-2 to abc"
     assert not finding.actions
     assert "ExistingEndpoints" not in finding.remedy
+
+
+def test_rollback_of_a_completed_growth_is_not_refused_for_a_diverged_member() -> None:
+    world = DivergingStack(3)
+    old = world.member_entries
+    world.resize(5)
+    world.add_lone_write(2, world.etcd.cluster_id)
+    world.get_host(2).has_crashed = True
+    world.synchronize()
+    with pytest.raises(Refused):  # The same members, as a shrink.
+        world.reconcile(old)
+    world.roll_back_cluster(old)
+    assert len(world.etcd.voters) == 3

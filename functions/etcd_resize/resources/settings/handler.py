@@ -11,11 +11,9 @@ from dataclasses import replace
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import new_members
+from etcd_resize.engine.rollback import is_rollback_request
 from etcd_resize.engine.services import Attributes, Services
-from etcd_resize.engine.stack import (
-    Stack,
-    is_rollback_request,
-)
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import (
     ReplacementMarkers,

@@ -1,0 +1,60 @@
+"""Decide whether an event of CloudFormation is a rollback, which the functions never refuse.
+
+An event does not say so itself. There are two sources of evidence:
+
+- **The stack's status.** CloudFormation is asked once for each decision. It gives no answer during an outage, or for a
+  stack that uses the function from outside, as ``examples/one-more-member.yaml`` does.
+- **The stored state**, if the event returns to the previous settings or members. This is only a fallback for the
+  settings, which a user can also change back. It is asked first for the members, because no later update can list
+  the instances of an earlier one.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import Refused
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.records import State, StoredSettings
+
+logger = logging.getLogger(__name__)
+
+
+def ask_whether_stack_rolls_back(services: Services, request: Request) -> bool | None:
+    """Return whether CloudFormation is rolling the event's stack back, or None if it does not answer."""
+    try:
+        return "ROLLBACK" in services.stacks.describe(request.stack_id).status
+    except Refused as reason:
+        logger.warning("cannot check whether the stack is rolling back: %s", reason)
+        return None
+
+
+def is_rollback_request(
+    services: Services, request: Request, current_settings: StoredSettings | None
+) -> bool:
+    """Return whether an Update is part of a rollback.
+
+    If CloudFormation does not answer, that is assumed for a return to the settings before ``current_settings``.
+    """
+    if (answer := ask_whether_stack_rolls_back(services, request)) is not None:
+        return answer
+    return current_settings is not None and current_settings.previous_properties == request.raw_properties
+
+
+def is_rollback_of_members(
+    services: Services, request: Request, state: State, desired: Sequence[DesiredMember]
+) -> bool:
+    """Return whether an event of ``Custom::EtcdCluster`` only restores members that the stack has had before.
+
+    That includes an update which keeps the members, because it asks for no change that could be refused. The rollback
+    of a growth looks like a shrink, so only CloudFormation can tell them apart.
+    """
+    entries = tuple(map(str, desired))
+    shrinks = {*entries} < {str(managed.desired) for managed in state.members}
+    returns = state.reconciled_member_lists[:1] == (entries,) or (
+        entries in state.reconciled_member_lists and not shrinks
+    )
+    return (returns and request.action != "Delete") or is_rollback_request(services, request, None)
