@@ -75,6 +75,19 @@ def _parse_dns_names(request: Request) -> tuple[MemberNames, ...]:
     return ()
 
 
+def may_have_foreign_members(stack: Stack) -> bool:
+    """Return whether an existing cluster may have members that do not belong to this stack.
+
+    After a completed migration, no such members are left. If the cluster is unreachable or has no quorum, the safe
+    answer is True.
+    """
+    try:
+        view = stack.connect(stack.state).view()
+    except Retryable:
+        return True
+    return not view.has_quorum or any(not member.hosts & stack.state.addresses for member in view.members)
+
+
 def take_final_snapshot_and_unprotect_instances(executor: StepExecutor) -> None:
     """Take a final snapshot, and turn off termination protection so that the instances can be deleted.
 
@@ -191,7 +204,7 @@ def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
 
     CloudFormation deletes the functions even after this refusal, so the final snapshot must be taken first.
     """
-    own_hosts = executor.stack.state.quotas.keys()
+    own_hosts = executor.stack.state.addresses
     foreign_voters = [
         member for member in view.voters if member.health.serving and not member.hosts & own_hosts
     ]

@@ -17,13 +17,14 @@ from etcd_resize.aws import call_with_retries, get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.engine.control_loop import StepHandler
 from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.engine.rollback import ask_whether_stack_rolls_back
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
 from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, Refuse, Wait, WithdrawAddresses
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, PublishAddresses, Refuse, Wait, WithdrawAddresses
 from etcd_resize.planning import dns
 from etcd_resize.planning.resize import Publication
 
@@ -95,7 +96,7 @@ class DnsPublisher:
         if self._depends_on_new_names():
             self._publish_new_names()
             # After members have left, a rollback may be unable to bring them back.
-            self._must_finish = state.quotas.keys() <= desired_addresses
+            self._must_finish = state.addresses <= desired_addresses
         updated = dns.update_stored_names(
             state, self._requested, desired_addresses, self._stack.settings.domain
         )
@@ -103,7 +104,7 @@ class DnsPublisher:
             state.dns_names
         )
         if self._is_domain_established and state.settled:  # Route 53 is not needed until the voters change.
-            self._publication = Publication(frozenset(state.quotas))
+            self._publication = Publication(state.addresses)
         if updated != state:
             self._stack.lock.write_state(updated)
 
@@ -134,7 +135,7 @@ class DnsPublisher:
         before the names are stored, so that another attempt of this event repeats the check.
         """
         requested = [member.address for member in self._requested]
-        addresses = frozenset(requested).intersection(self._stack.state.quotas) or frozenset(requested[:1])
+        addresses = frozenset(requested) & self._stack.state.addresses or frozenset(requested[:1])
         self._change_records(self._requested, addresses, timeout=RETRY_TIMEOUT_SECONDS, rewrite=True)
         self._refuse_if_unpublished()
 
@@ -143,6 +144,13 @@ class DnsPublisher:
             raise Refused(self._error.problem.text, NEW_NAMES_REMEDY) from self._error
 
     # --- Changes ---
+
+    def build_step_handlers(self, *, is_rollback: bool) -> dict[type, StepHandler]:
+        """Return the handlers with which the control loop applies the planner's changes of DNS."""
+        return {
+            PublishAddresses: lambda step: self.publish(step.addresses),
+            WithdrawAddresses: lambda step: self.withdraw(step, is_rollback=is_rollback),
+        }
 
     def publish(self, addresses: frozenset[str]) -> None:
         """Try once to make the names lead to these addresses."""
@@ -171,17 +179,17 @@ class DnsPublisher:
         """
         state = self._stack.state
         if view and view.has_quorum:
-            addresses = view.voter_hosts.intersection(state.quotas)
+            addresses = view.voter_hosts & state.addresses
             if self._error or self._initial_names is None or addresses != self._publication.addresses:
                 self._reconcile_records(addresses, timeout=RETRY_TIMEOUT_SECONDS)
         else:
-            self._reconcile_records(frozenset(state.quotas), timeout=0.0, is_guess=True)
+            self._reconcile_records(state.addresses, timeout=0.0, is_guess=True)
         if self._must_finish:
             self._refuse_if_unpublished()
         names = tuple(
             member
             for member in state.dns_names
-            if member in self._requested or member.address in state.quotas
+            if member in self._requested or member.address in state.addresses
         )
         if not self._error and names != state.dns_names:
             self._stack.lock.write_state(replace(state, dns_names=names))
@@ -271,8 +279,11 @@ class DnsPublisher:
     # --- Waits ---
 
     def observe(self) -> Publication | None:
-        """Return the progress for the planner, or None if the stack has no records that this function manages."""
-        if not self._stack.state.dns_names:
+        """Return the progress for the planner, or None if it must leave the records alone.
+
+        A recovery publishes only at its end, because its members leave and rejoin.
+        """
+        if not self._stack.state.dns_names or self._stack.state.recovery.unfinished:
             return None
         if self._withdrawal:
             return replace(self._publication, blocker=self._find_blocker(self._withdrawal))

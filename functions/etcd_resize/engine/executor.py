@@ -8,8 +8,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
-from etcd_resize.cloudformation.request import Request
+from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.snapshots import take_snapshot
@@ -23,7 +24,7 @@ from etcd_resize.instance.agent import (
     build_stop_command,
 )
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import (
     AddLearner,
     DisarmAlarm,
@@ -89,6 +90,13 @@ class StepExecutor:
     """The certificate and the revocation list that each instance received with its command."""
     _drained_member_ids: set[int] = field(default_factory=set)
     """The IDs of the members for which a drain was already attempted."""
+
+    @cached_property
+    def desired_members(self) -> tuple[DesiredMember, ...]:
+        """Return the members that the event lists, or none if the stack is being deleted."""
+        properties, tls = self.request.properties, self.stack.settings.tls_settings is not None
+        members = properties.members if isinstance(properties, ClusterProperties) else ()
+        return tuple(desired.with_cluster(self.stack.cluster, tls=tls) for desired in members)
 
     def open_gate(self, gateway: Gateway, *, is_rollback: bool) -> PlanGate:
         """Return the gate for this event's disruptive steps.

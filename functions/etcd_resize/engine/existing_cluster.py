@@ -61,7 +61,7 @@ def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> l
     Raises CannotJoin if a first join would do harm. A stack that has already joined only gets warnings, because it
     must still be able to replace and remove its members.
     """
-    members = [member for member in view.members if not member.hosts & state.quotas.keys()]
+    members = [member for member in view.members if not member.hosts & state.addresses]
     if not (stack.settings.endpoints and members):
         return []
     try:

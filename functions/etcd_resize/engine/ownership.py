@@ -42,7 +42,7 @@ def check_existing_endpoints_are_other_voters(
         text = f"the stack owns its cluster, and cannot verify ExistingEndpoints: {reason.problem.text}"
         raise Refused(text, _CLEAR_REMEDY) from reason
     other_urls = [
-        url for voter in view.voters if not voter.hosts & state.quotas.keys() for url in voter.client_urls
+        url for voter in view.voters if not voter.hosts & state.addresses for url in voter.client_urls
     ]
     if unlisted := [url for url in stack.settings.endpoints if url not in other_urls]:
         hand_over = f". To hand the cluster over, set it to {','.join(other_urls)}" if other_urls else ""
@@ -54,7 +54,7 @@ def check_existing_endpoints_are_other_voters(
 
 def format_disowned_cluster_warning(stack: Stack, state: State, view: ClusterView) -> str:
     """Return a warning if the stack keeps ``ExistingEndpoints`` without any other members, or an empty string."""
-    if not stack.settings.endpoints or not all(member.hosts & state.quotas.keys() for member in view.members):
+    if not stack.settings.endpoints or not all(member.hosts & state.addresses for member in view.members):
         return ""
     return (
         "the stack has ExistingEndpoints, although its cluster has no other members, so it refuses to repair or"

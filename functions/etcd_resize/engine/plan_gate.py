@@ -42,7 +42,7 @@ class PlanGate:
         self._stack, self.gateway, self._lock_timeout = stack, gateway, lock_timeout
         services = stack.services
         self._gate = Gate(
-            services.state_store, stack.prefix, services.clock, holder, hasattr(stack, "lock"), may_overtake
+            services.state_store, stack.prefix, services.clock, holder, stack.has_lock, may_overtake
         )
         self._reviewed: tuple[Step, Disruption] | None = None
         """The only step that may be applied next."""

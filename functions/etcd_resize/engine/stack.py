@@ -47,14 +47,24 @@ class Stack:
     If ``settings`` is given, it is used instead of the stored settings.
     """
 
-    lock: Lock
-    """The lock of the current event. The attribute exists only after ``acquire_lock``."""
-
     def __init__(self, services: Services, prefix: str, settings: Settings | None = None) -> None:
         self.services, self.prefix = services, prefix
         self.cluster, self.name = prefix.partition("/")[0], prefix.rpartition("/")[2]
+        self._lock: Lock | None = None
         if settings:
             self.settings = settings
+
+    @property
+    def has_lock(self) -> bool:
+        """Return whether this invocation has acquired the stack's lock, as an event or a recovery does."""
+        return self._lock is not None
+
+    @property
+    def lock(self) -> Lock:
+        """Return the lock that ``acquire_lock`` has acquired."""
+        if self._lock is None:
+            raise AssertionError("the stack's lock has not been acquired")
+        return self._lock
 
     @cached_property
     def stored_settings(self) -> StoredSettings:
@@ -77,9 +87,7 @@ class Stack:
 
         While this event holds the lock, the state comes from memory. Otherwise, it is read from S3 on every access.
         """
-        return (
-            self.lock.state if hasattr(self, "lock") else self.services.state_store.read_state(self.prefix)[0]
-        )
+        return self._lock.state if self._lock else self.services.state_store.read_state(self.prefix)[0]
 
     def reload(self) -> State:
         """Read the state and ``stored_settings`` from the bucket again, and return the state.
@@ -99,8 +107,8 @@ class Stack:
 
         Raises Overtaken if this event has already lost the lock to a later one. See ``Lock``.
         """
-        self.lock = Lock(self.services.state_store, request, self.services.clock.time())
-        return self.lock
+        self._lock = Lock(self.services.state_store, request, self.services.clock.time())
+        return self._lock
 
     def record_planned_restart(self, member: Member) -> None:
         """Tell the health check that a member is about to drop out on purpose, so that it raises no alarm.
@@ -190,7 +198,7 @@ class Stack:
         """
         if view.cluster_id != state.cluster_id:
             return False
-        if view.has_any_host(state.quotas.keys()):
+        if view.has_any_host(state.addresses):
             return True
         last_voters = self.services.state_store.read_health_history(self.prefix).members
         return not last_voters or any(format_hex_id(voter.id) in last_voters for voter in view.voters)
@@ -211,7 +219,7 @@ class Stack:
             return User(settings.user, self.services.secrets.read_password(settings.secret))
 
         def list_own_addresses() -> tuple[str, ...]:
-            return tuple(self.state.quotas)
+            return tuple(sorted(self.state.addresses))
 
         return self.services.proxy.connect(
             tuple(dict.fromkeys(endpoints)),
@@ -219,7 +227,7 @@ class Stack:
             read_user(),
             read_user,
             # Only the holder of the lock adds members. Without the lock, each call would read the state from S3.
-            list_own_addresses if hasattr(self, "lock") else cache(list_own_addresses),
+            list_own_addresses if self.has_lock else cache(list_own_addresses),
         )
 
     def reload_state_and_check_ready_for_change(self, *, is_recovery: bool = False) -> State:

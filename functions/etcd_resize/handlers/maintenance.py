@@ -75,7 +75,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
         view, state = context.read_view_without_split_members(), context.stack.state
         if state.recovery.number:
             check_is_current_cluster(state, view)
-        if not view.has_any_host(state.quotas.keys()):
+        if not view.has_any_host(state.addresses):
             raise Refused("the cluster that answers has none of the stack's members", CHECK_STATUS_REMEDY)
         check_is_snapshot_source(state, view)
         return view

@@ -42,7 +42,7 @@ def _publish_voters(stack: Stack, state: State, view: ClusterView) -> bool:
     if stack.services.stacks.describe(stack.name).status.endswith("_IN_PROGRESS") or stack.state != state:
         return False
     staying_names = [entry.partition("@")[0] for entry in state.reconciled_member_lists[0]]
-    addresses = view.voter_hosts.intersection(state.quotas)
+    addresses = view.voter_hosts & state.addresses
     changes = dns.exclude_edited_records(
         dns.plan_record_changes(members, existing, addresses, staying_names, tls=tls),
         members,

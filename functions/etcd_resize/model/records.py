@@ -7,7 +7,7 @@ an unknown field is ignored.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
@@ -358,6 +358,11 @@ class State:
         return tuple(url for url in all_endpoints if url and url not in self.endpoints)
 
     @property
+    def addresses(self) -> frozenset[str]:
+        """Return the addresses of the members that this stack has added."""
+        return frozenset(managed.identity.address for managed in self.members)
+
+    @property
     def quotas(self) -> dict[str, int]:
         """Return the database quota of each managed member in bytes, by the member's address."""
         return {managed.identity.address: managed.quota for managed in self.members}
@@ -394,6 +399,12 @@ class State:
         phase: RecoveryPhase = JOINING if self.recovery.unfinished else IDLE
         recovery = replace(self.recovery, phase=phase) if self.recovery.phase else self.recovery
         return replace(self, cluster_id=cluster_id, recovery=recovery, checkpoint=None)
+
+    def with_reconciled_members(self, members: Iterable[DesiredMember]) -> State:
+        """Return a copy of the state in which these are the desired members of the last reconciliation."""
+        entries = tuple(map(str, members))
+        earlier = (other for other in self.reconciled_member_lists if other != entries)
+        return replace(self, reconciled_member_lists=(entries, *earlier)[:2])
 
     def with_member(self, member: ManagedMember) -> State:
         """Return a copy of the state with ``member`` added. An entry with the same identity is replaced."""

@@ -36,7 +36,7 @@ search for paused Patroni clusters, and a test write."""
 def list_old_members(view: ClusterView, state: State) -> list[Member]:
     """Return the members that the stack has not added, in the order of their removal: the unhealthy ones first."""
     return sorted(
-        (member for member in view.members if not member.hosts & state.quotas.keys()),
+        (member for member in view.members if not member.hosts & state.addresses),
         key=lambda member: (member.health.serving, not member.is_learner, member.name),
     )
 

@@ -123,13 +123,11 @@ class RecoveryObserver:
                 view = None
         foreign_members, has_quorum = [*state.external_endpoints], bool(view and view.has_quorum)
         if view and has_quorum:
-            foreign_members = [
-                member.label for member in view.members if not member.hosts & state.quotas.keys()
-            ]
+            foreign_members = [member.label for member in view.members if not member.hosts & state.addresses]
             serving_hosts = {
                 host for member in view.members if member.health.serving for host in member.hosts
             }
-            if foreign_members and not serving_hosts & state.quotas.keys():
+            if foreign_members and not serving_hosts & state.addresses:
                 raise WorksElsewhere(
                     f"the cluster has members outside this stack ({', '.join(foreign_members)}),"
                     " and is working with its newest data",

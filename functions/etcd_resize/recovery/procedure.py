@@ -59,7 +59,7 @@ from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, chec
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.preview import RecoveryPreviewer
 from etcd_resize.recovery.sources import RepairSources
-from etcd_resize.resources.cluster import ClusterReconciler
+from etcd_resize.resources.cluster import resize_cluster
 
 HEARTBEAT_TIMEOUT_SECONDS = 60.0
 """A recovery that has not written a heartbeat for this long is considered to have ended."""
@@ -307,7 +307,12 @@ class _RecoveryProcedure:
         # Stopping may have taken minutes.
         elapsed_seconds = self._clock.time() - previous_state.lock.started_at
         try:
-            ClusterReconciler(executor).resize(self._stack.settings.timeout + elapsed_seconds)
+            resize_cluster(
+                executor,
+                DnsPublisher(self._stack, executor.request),
+                self._stack.settings.timeout + elapsed_seconds,
+                is_rollback=False,
+            )
         except Refused as reason:
             if not self._stack.state.cluster_id:
                 self._handle_failed_bootstrap(step.members[0], reason)

@@ -184,7 +184,7 @@ def add_injection_points_to_proxy_client(module: ModuleType) -> None:
 
 def add_injection_points_to_cluster_resource(module: ModuleType) -> None:
     """Let a test kill or pause the Lambda function just before or after it records a completed reconciliation."""
-    add_injection_points_around(module.ClusterReconciler, "_record_reconciliation", lambda *_: "accept")
+    add_injection_points_around(module, "_record_reconciliation", lambda *_: "accept")
 
 
 def add_injection_points_to_bucket(module: ModuleType) -> None:

@@ -191,9 +191,7 @@ def _may_have_been_forced_out(observed: ComparisonInput, managed: ManagedMember)
     recorded = observed.recorded_ids
     remaining = [host for host, member_id in recorded.items() if member_id in listed_ids]
     # The owner of a joined cluster may remove the stack's member. Only the loss of a further one points to force.
-    is_owners_removal = len(recorded) == len(remaining) + 1 and observed.state.quotas.keys().isdisjoint(
-        remaining
-    )
+    is_owners_removal = len(recorded) == len(remaining) + 1 and observed.state.addresses.isdisjoint(remaining)
     return managed.identity.address in recorded and len(remaining) == 1 and not is_owners_removal
 
 
@@ -318,7 +316,7 @@ def check_is_snapshot_source(state: State, view: ClusterView) -> None:
     """
     split_count = sum(outsider.has_split for outsider in view.outsiders)
     is_recorded = state.cluster_id in {0, view.cluster_id}
-    has_all_members = not split_count and all(view.has_any_host([address]) for address in state.quotas)
+    has_all_members = not split_count and all(view.has_any_host([address]) for address in state.addresses)
     if not (has_all_members or (is_recorded and split_count < len(view.voters))):
         raise Refused(
             "the members belong to different clusters, and no majority agrees with the stack's records",

@@ -405,9 +405,7 @@ def _build_new_cluster_record(
     revisions = (status.revision for status in survivors.statuses.values())
     revision = max(*revisions, state.recovery.revision, source_revision) + REVISION_BUMP
     is_restore = data.source is None
-    stale_addresses = (
-        state.quotas.keys() if is_restore else get_last_effective_recovery(state).stale_addresses
-    )
+    stale_addresses = state.addresses if is_restore else get_last_effective_recovery(state).stale_addresses
     abandoned_addresses = (
         managed.identity.address
         for managed in survivors.members

@@ -100,7 +100,7 @@ def _run_preflight_check(
     """
     services, settings = stack.services, stack.settings
     change = RequestedChange(
-        settings.size, settings.quota, frozenset(state.quotas), becomes_standalone, replaces_members
+        settings.size, settings.quota, state.addresses, becomes_standalone, replaces_members
     )
     # The functions need etcd's role root only if members join or leave.
     changes_members = replaces_members or settings.size != len(state.members)

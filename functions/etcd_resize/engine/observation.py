@@ -1,0 +1,123 @@
+"""Observe the cluster and its new instances during a resize."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
+from etcd_resize.planning import resize
+from etcd_resize.planning.recovery.sources import check_is_current_cluster
+from etcd_resize.planning.resize import ObservedState
+
+STATUS_POLL_INTERVAL_SECONDS = 0.2
+"""How often the status of new instances is polled."""
+MAX_PENDING_JOINS = 2
+"""How many new members have a join command at a time: the member that is joining, and the next one."""
+
+
+class ResizeObserver:
+    """Reads what the planner needs to know, and polls each new instance no more often than is useful."""
+
+    def __init__(
+        self,
+        stack: Stack,
+        gateway: Gateway,
+        desired_members: Sequence[DesiredMember],
+        statuses: dict[Identity, InstanceStatus],
+    ) -> None:
+        """Create the observer. It keeps ``statuses``, which the executor reads and changes too, up to date."""
+        self._stack, self._services, self._gateway = stack, stack.services, gateway
+        self._desired_members, self._statuses = desired_members, statuses
+        self._statuses_polled_at = float("-inf")
+        self._pending_members: list[Identity] = []
+        """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
+        self._unhealthy_since: dict[int, float] = {}
+        """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
+        self._last_view: ClusterView | None = None
+
+    def observe(self) -> ObservedState:
+        """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
+        now = self._services.clock.monotonic()
+        is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
+        # The status of a ready instance matters only when it is about to join, and so not while a learner is loading.
+        learners = self._last_view.learners if self._last_view else ()
+        joining_count = MAX_PENDING_JOINS if all(learner.health.serving for learner in learners) else 1
+        identities = [
+            candidate
+            for number, candidate in enumerate(self._pending_members)
+            if number < joining_count or self._statuses[candidate].state != READY
+        ]
+        view = self._read_view_and_verify_cluster_id(identities if is_poll_due else ())
+        members = {
+            desired.identity: view and view.find_member_by_url(desired.identity.peer_url)
+            for desired in self._desired_members
+        }
+        pending = [
+            identity
+            for identity, member in members.items()
+            if not member or (member.is_learner and not member.health.serving)
+        ]
+        pending.sort(key=lambda identity: not members[identity])  # Put a learner first.
+        # A status from the time when the member was healthy is outdated.
+        unpolled = (
+            pending
+            if is_poll_due and view is None
+            else [identity for identity in pending if identity not in self._pending_members]
+        )
+        self._statuses |= self._services.proxy.get_instance_statuses(unpolled)
+        self._pending_members = pending
+        if is_poll_due:
+            self._statuses_polled_at = now
+        if view:
+            self._last_view = view
+            self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
+        unhealthy_seconds = {member_id: now - since for member_id, since in self._unhealthy_since.items()}
+        return ObservedState(view, self._statuses, unhealthy_seconds=unhealthy_seconds)
+
+    def _read_view_and_verify_cluster_id(self, identities: Iterable[Identity]) -> ClusterView | None:
+        """Return the current view of the cluster, or None if the cluster has not started yet.
+
+        The instances in ``identities`` are polled in the same request. The cluster ID is stored when it is first
+        seen, and a different ID later raises Refused. So does a cluster that a recovery has replaced.
+        """
+        state = self._stack.state
+        try:
+            view, statuses = self._gateway.view_with_statuses(identities)
+        except Unreached:
+            raise
+        except Retryable:
+            if state.cluster_id or self._stack.settings.endpoints:
+                raise
+            return None
+        self._statuses |= statuses
+        if not state.cluster_id:
+            check_is_current_cluster(state, view)
+            self._stack.lock.write_state(state.with_cluster_id(view.cluster_id))
+        elif state.cluster_id != view.cluster_id:
+            raise Refused(
+                f"the endpoints belong to the cluster {format_hex_id(view.cluster_id)}, but {self._stack.cluster} is"
+                f" {format_hex_id(state.cluster_id)}",
+                "correct ExistingEndpoints",
+            )
+        return view
+
+    def format_console_output_hint(self) -> str:
+        """Quote the most telling line of an unreachable instance's EC2 console, for use in an error message.
+
+        The console is the only place that can show why the instance does not respond. The result is empty if there
+        is no such instance or line.
+        """
+        unreachable_members = [
+            desired
+            for desired in self._desired_members
+            if self._statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE
+        ]
+        lines = [
+            (desired.name, self._services.instances.read_console_line(desired.instance))
+            for desired in unreachable_members[:1]
+        ]
+        return "".join(f"; the console of {name} shows: {line}" for name, line in lines if line)

@@ -1,0 +1,145 @@
+"""Do what the other features need before, during and after a resize, and build the response to CloudFormation.
+
+``cluster`` calls these functions, in the order in which they stand here.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from etcd_resize.cloudformation import response
+from etcd_resize.compatibility import takeover
+from etcd_resize.engine.ca_import import backfill_peer_name_checks
+from etcd_resize.engine.comparison import find_divergences
+from etcd_resize.engine.departure import DepartedMemberAlarms
+from etcd_resize.engine.dns import DnsPublisher
+from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.services import Attributes
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
+from etcd_resize.maintenance.member_logs import LogSaver
+from etcd_resize.maintenance.renewal import (
+    add_dns_names_to_certificates,
+    rotate_certificate_authority,
+)
+from etcd_resize.model.adoption import PEER_NAME_CHECK
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.specs import AGENT_VERSION
+from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
+from etcd_resize.planning.recovery.fencing import prune_unstopped_instances
+
+logger = logging.getLogger(__name__)
+
+
+def prepare_resize(executor: StepExecutor) -> None:
+    """Complete a state that was migrated from release 0.2, which lacks the IDs of the instances."""
+    stack = executor.stack
+    if (completed := takeover.fill_in_instance_ids(stack.state, executor.desired_members)) != stack.state:
+        stack.lock.write_state(completed)
+
+
+class ResizeCompanions:
+    """The work that follows the views of one resize."""
+
+    def __init__(self, executor: StepExecutor, gateway: Gateway, *, is_rollback: bool) -> None:
+        self._stack = executor.stack
+        self._log_saver = LogSaver(self._stack, executor.desired_members)
+        self._alarms = DepartedMemberAlarms(gateway, self._stack.services.clock)
+        self._must_compare = executor.request.action == "Update" and not is_rollback
+
+    def react_to_view(self, view: ClusterView) -> None:
+        """Save the logs of unhealthy members that leave, and disarm the alarms of those that have left.
+
+        Raises Refused if the first view of an update shows a member with unsaved writes that the cluster lacks. A
+        member can be replaced without a change of the settings, and then no preflight check has compared it.
+        """
+        if self._must_compare:
+            check_diverged_data_is_saved(find_divergences(self._stack, self._stack.state, view))
+            self._must_compare = False
+        self._log_saver.start_due_uploads(view)
+        self._alarms.disarm_after_departures(view, self._stack.state.addresses)
+
+    def wait_briefly(self) -> None:
+        """Give the uploads of the logs a moment to finish, before CloudFormation terminates the instances."""
+        self._log_saver.wait_briefly()
+
+
+def forget_terminated_instances(stack: Stack) -> RecoveryRecord:
+    """Return the record of the last recovery without the abandoned instances that no longer need to be stopped."""
+    return prune_unstopped_instances(
+        stack.state, find_terminated_abandoned_instances(stack.services, stack.state)
+    )
+
+
+def finish_update(executor: StepExecutor, publisher: DnsPublisher, view: ClusterView | None) -> None:
+    """Publish the voters, and bring the certificate authorities in line with the settings.
+
+    ``view`` is the one with which a resize has completed. Without it, the voters are read again.
+    """
+    publisher.finish(view or _try_to_read_view(executor.stack))
+    backfill_peer_name_checks(executor.stack)
+    rotate_certificate_authority(executor)
+
+
+def _try_to_read_view(stack: Stack) -> ClusterView | None:
+    """Return the current view of the cluster, or None if it is unavailable or no DNS record depends on it."""
+    try:
+        view = stack.connect(stack.state).view() if stack.state.dns_names else None
+    except (Refused, Retryable) as reason:
+        logger.warning("cannot read the cluster's voters: %s", reason)
+        return None
+    return view if view and view.cluster_id == stack.state.cluster_id else None
+
+
+def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> Attributes:
+    """Return the attributes for CloudFormation, such as the endpoints and the members with outdated settings.
+
+    The attributes come from the last completed reconciliation. This first renews the member certificates that
+    lack their DNS names.
+    """
+    stack = executor.stack
+    obstacle = _add_dns_names_and_find_obstacle(executor, publisher, is_rollback=is_rollback)
+    state = stack.state
+    current_settings = {**dict(stack.settings.launch_settings), "Release": AGENT_VERSION}
+    if stack.authority and not stack.settings.endpoints:
+        current_settings[PEER_NAME_CHECK] = "on"
+    attributes = {
+        **dict(state.response),
+        "Outdated": response.format_outdated_members(state, current_settings),
+    }
+    if not obstacle:
+        attributes["Endpoints"] = response.format_dns_endpoints(state, stack.settings.domain)
+    warnings = (
+        publisher.warning,
+        response.format_address_warning(attributes.get("Endpoints", ""), obstacle),
+        *stack.stored_settings.warnings,
+    )
+    return {**attributes, "Warnings": "; ".join(filter(None, warnings)) or "none"}
+
+
+def _add_dns_names_and_find_obstacle(
+    executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool
+) -> str:
+    """Add missing DNS names to the members' certificates, and return why clients cannot use those names.
+
+    The result is empty if the domain resolves in the VPC, and every member's certificate has its names.
+    """
+    stack, domain = executor.stack, executor.stack.settings.domain
+    try:
+        has_certificates = add_dns_names_to_certificates(stack)
+    except Retryable as reason:
+        # The membership is correct, so this failure must not roll back the update.
+        logger.warning("cannot add the DNS names to the certificates: %s", reason)
+        has_certificates = False
+    if not domain:
+        return "Set Domain to get DNS names"
+    if not has_certificates:
+        return (
+            "Not all members have their DNS names in their certificates, so replace those that Outdated lists"
+        )
+    if publisher.are_names_unresolvable(executor.deadline, is_rollback=is_rollback):
+        return f"{domain} does not resolve in the VPC, so check its DNS settings, and deploy a change"
+    return ""
