@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_resize.planning.health.assessment import AssessedMember, Role, join_names
+from etcd_resize.planning.health.assessment import Role, join_names
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
-from etcd_resize.planning.rules import has_quota_headroom
+from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart, Subcommand
@@ -93,29 +93,13 @@ def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterat
     ]
     if not (action.zone or changed.keys() & {"SubnetIds", "InstanceType"}):
         yield from _find_failed_zones(situation, [member.name for member in leaving if member.is_wanted])
-    if blocking := [member for member in find_members_that_block_joins(situation) if member not in leaving]:
+    if blocking := find_members_that_block_joins(assessment, leaving):
         yield f"no member can join until these are healthy voters, or have been removed: {join_names(blocking)}"
     # The update removes unhealthy voters before any member joins.
     if (verdict := judge_removal(assessment, assessment.unhealthy_voters)).is_unsafe:
         yield verdict.reason
     if assessment.leader in assessment.unhealthy_voters and report.links and report.links.broken:
         yield "the next leader may not reach all members"
-
-
-def find_members_that_block_joins(situation: Situation) -> list[AssessedMember]:
-    """Return the members that must be healthy voters again, or be replaced, before a new member can join.
-
-    If a follower is unhealthy only because it waits for the leader, the leader is returned instead.
-    """
-    assessment = situation.assessment
-    waiting = [member for member in situation.slowness.waiting if not member.is_serving]
-    return [
-        member
-        for member in assessment.members
-        if member.role != Role.VOTER
-        or (waiting and member == assessment.leader)
-        or not (member.is_serving or member in waiting)
-    ]
 
 
 def _find_defragmentation_obstacles(situation: Situation) -> Iterator[str]:

@@ -29,11 +29,11 @@ from etcd_resize.planning.health.assessment import (
     join_names,
 )
 from etcd_resize.planning.restarts import plan_revival
+from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud import denials, dns_records
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, get_cluster_stack
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters, is_split_without_majority
-from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation, list_stack_members
 from etcd_resize_cli.errors import CommandError
@@ -223,7 +223,9 @@ class RepairWorkflow:
             return ""
         if problem := next(check_hidden_voters(situation), None):
             raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
-        blocking = {member.name for member in find_members_that_block_joins(situation) if member.is_wanted}
+        blocking = {
+            member.name for member in find_members_that_block_joins(situation.assessment) if member.is_wanted
+        }
         names = ", ".join(sorted(blocking - deleted))
         if names:
             self._operations.print_and_confirm(

@@ -18,6 +18,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.load import describe_excessive_load
 from etcd_resize.planning.health.slowness import describe_slowness
+from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
@@ -27,7 +28,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Subcommand,
 )
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins, find_obstacle
+from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 KINDS_THAT_NEED_REPLACEMENT = {"disk", "port", "crash", "out-of-memory", "partition"}
@@ -177,7 +178,9 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
     if any(member.role != Role.ABSENT or member.name not in displaced for member in members):
         # A slow member that keeps new ones from joining must go in the same update.
         slow = [
-            member for member in find_members_that_block_joins(situation) if member in situation.slowness.slow
+            member
+            for member in find_members_that_block_joins(situation.assessment)
+            if member in situation.slowness.slow
         ]
         names = tuple(
             sorted({member.name for member in (*members, *slow) if member.is_wanted} | {*displaced})

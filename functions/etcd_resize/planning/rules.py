@@ -26,8 +26,9 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
-from etcd_resize.planning.health.assessment import Quorum, assess_view
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, assess_view
 from etcd_resize.planning.health.links import NETWORK_REMEDY
+from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize.planning.safety import (
     Risk,
     Verdict,
@@ -225,6 +226,27 @@ def wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | Non
         f"{reasons}: start {pronoun} again or replace {pronoun}, then deploy again",
         HEALTH_TIMEOUT_SECONDS,
     )
+
+
+def find_members_that_block_joins(
+    assessment: Assessment, leaving: Collection[AssessedMember] = ()
+) -> list[AssessedMember]:
+    """Return the members that must be healthy voters again, or be among the ``leaving``, before a new one can join.
+
+    If a follower is unhealthy only because it waits for the leader, the leader is returned instead. The stack and the
+    command both refuse an update in advance by this list. ``planning.resize`` checks again before each join.
+    """
+    waiting = [member for member in assess_slowness(assessment).waiting if not member.is_serving]
+    return [
+        member
+        for member in assessment.members
+        if member not in leaving
+        and (
+            member.role != Role.VOTER
+            or (waiting and member == assessment.leader)
+            or not (member.is_serving or member in waiting)
+        )
+    ]
 
 
 def wait_if_learner_pending(view: ClusterView) -> Wait | None:

@@ -7,9 +7,9 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import observation
-from etcd_resize_cli.diagnosis.preconditions import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.fakes.health_reports import (
     SLOW_READ,
@@ -185,7 +185,9 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
 def test_repair_replaces_the_leader_instead_of_the_followers_that_wait_for_it(
     report: dict[str, Any], names: list[str]
 ) -> None:
-    assert [member.name for member in find_members_that_block_joins(parse_situation(report))] == names
+    assert [
+        member.name for member in find_members_that_block_joins(parse_situation(report).assessment)
+    ] == names
 
 
 def test_slow_leader_steps_down_before_the_quota_is_raised() -> None:
