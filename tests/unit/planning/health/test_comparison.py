@@ -9,6 +9,7 @@ import pytest
 
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.errors import Refused
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
@@ -160,3 +161,11 @@ def test_election_or_removal_between_two_probes_is_no_split() -> None:
     for after in (build_probe(SECOND, 2, FIRST, SECOND, THIRD), build_probe(SECOND, 1, FIRST, SECOND)):
         probes = {"before": before, "after": after}
         assert mask_other_clusters(probes, choose_reference_probe(probes, probes)) == probes
+
+
+@pytest.mark.parametrize(("revision", "snapshot"), [(45, SNAPSHOT), (46, "")])
+def test_saved_member_must_be_saved_again_if_it_has_taken_writes_since(revision: int, snapshot: str) -> None:
+    saved = Divergence("etcd-3", "i-etcd-3", "ahead", revision=45, cluster_revision=40, snapshot=SNAPSHOT)
+    view = build_view(FIRST, SECOND, replace(THIRD, health=DOWN))
+    (divergence,) = compare(view, agent={"database_revision": revision}, earlier=(saved,)).divergences
+    assert (divergence.revision, divergence.snapshot) == (revision, snapshot)
