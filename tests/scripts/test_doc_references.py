@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import inspect
 import re
 from dataclasses import fields
@@ -17,6 +18,7 @@ from etcd_resize_cli.diagnosis.cluster_list import ClusterRow
 from etcd_resize_cli.diagnosis.json_status import build_status_document
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.manual import extract_section, load_manual
+from playground.host.tools import ROOT
 from scripts.pages import commands, outputs
 
 COMMANDS_PAGE = commands.PAGE_FILE.read_text(encoding="utf-8")
@@ -61,3 +63,18 @@ def test_each_cloudwatch_metric_is_described() -> None:
     first_cells = re.findall(r"(?m)^\| (`.+?) \|", extract_section(page, "cloudwatch-metrics"))
     assert published
     assert {*re.findall(r"\w+", " ".join(first_cells))} == {*published}
+
+
+def test_each_step_of_a_resize_names_functions_that_exist_in_about_ten_files() -> None:
+    page = ROOT / "docs/contributing/design.md"
+    section = extract_section(page.read_text(encoding="utf-8"), "a-resize-step-by-step")
+    reference = re.compile(r"\[`([\w.]+)`\]\(([^)]+\.py)\)")
+    steps = re.findall(r"(?m)^\| \d+\. .+", section)
+    assert steps
+    assert [step for step in steps if not reference.search(step)] == []
+    for name, path in reference.findall(section):
+        scope = ast.parse((page.parent / path).read_text(encoding="utf-8"))
+        for part in name.split("."):
+            scope = next((node for node in scope.body if getattr(node, "name", "") == part), None)
+            assert scope, f"{path} has no {name}"
+    assert len({path for _, path in reference.findall(section)}) <= 10
