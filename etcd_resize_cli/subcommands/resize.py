@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 from contextlib import suppress
 
-from etcd_resize.planning.health.assessment import assess_cluster
+from etcd_resize.planning.health.assessment import Role, assess_cluster
+from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import (
@@ -61,15 +62,16 @@ def _parse_cluster_size(text: str) -> int:
 def _require_healthy_voters(account: Account, stack: Stack) -> None:
     """Wait briefly for all voting members to be healthy, and raise CommandError if one is not.
 
-    No new member can join while a voter is unhealthy. The provider function would refuse the resize too, but only
-    after the new instances have booted. The check is skipped if there is no health report.
+    No new member can join while a voter is unhealthy. The stack refuses in advance only for a member that is
+    certainly down, and an earlier release only after the new instances have booted. The check is skipped if there is
+    no health report.
     """
     down: list[str] = []
 
     def are_all_voters_healthy() -> bool:
-        down[:] = [
-            voter.name for voter in assess_cluster(fetch_health_report(account, stack)).unhealthy_voters
-        ]
+        blocking = find_members_that_block_joins(assess_cluster(fetch_health_report(account, stack)))
+        # The update itself deals with a learner, and with a member that has left.
+        down[:] = [member.name for member in blocking if member.role == Role.VOTER and member.reported.id]
         return not down
 
     # The update can proceed without a health report.

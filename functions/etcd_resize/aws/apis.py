@@ -18,6 +18,7 @@ from etcd_resize.aws import (
     format_aws_error,
     get_error_code,
     lazy_client,
+    paginate,
     parse_stack_parameters,
     parse_tags,
     translate_aws_errors,
@@ -30,7 +31,7 @@ from etcd_resize.aws.queries import (
 )
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Unanswered, Unreached
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.model.records import StackDescription
+from etcd_resize.model.records import StackDescription, parse_stack_name
 from etcd_resize.model.serialization import to_json
 
 _LAMBDA_BUSY_CODES = (
@@ -124,6 +125,17 @@ class Stacks:
         return {
             resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "") for resource in summaries
         }
+
+    def find_member_stack(self, parent_id: str, number: int) -> StackDescription | None:
+        """Return the nested stack of the member with this number, or None unless there is exactly one."""
+        prefix = f"{parse_stack_name(parent_id)}-Member{number}-"
+        with translate_aws_errors("list the stacks"):
+            ids = [
+                summary["StackId"]
+                for summary in paginate(self._cloudformation, "list_stacks", "StackSummaries")
+                if summary["StackName"].startswith(prefix) and not summary["StackStatus"].startswith("DELETE")
+            ]
+        return self.describe(ids[0]) if len(ids) == 1 else None
 
     def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
         """Return the parameters of earlier stacks with this name that failed to create and were then deleted.

@@ -26,7 +26,15 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
-from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, assess_view
+from etcd_resize.planning.health.assessment import (
+    AssessedMember,
+    Assessment,
+    Condition,
+    Quorum,
+    Role,
+    assess_view,
+    join_names,
+)
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize.planning.safety import (
@@ -436,6 +444,30 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
             or wait_if_unhealthy(external_voters, change.managed_addresses)
         )
     return Plan("look at the cluster before instances are made", (blocker,) if blocker else ())
+
+
+def find_growth_blocker(assessment: Assessment, leaving_names: Collection[str]) -> Wait | Refuse | None:
+    """Return a step that holds a growth back if one of the stack's staying voters is certainly down.
+
+    A member that is only silent may be back by the time the new instances have booted. One whose agent finds no etcd
+    gets a moment, because its instance may be booting.
+    """
+    leaving = [member for member in assessment.members if member.name in leaving_names]
+    down = [
+        member
+        for member in find_members_that_block_joins(assessment, leaving)
+        if member.is_own and member.role == Role.VOTER and not member.may_vote
+    ]
+    if not down:
+        return None
+    reason = f"no member can join, because these are down: {join_names(down)}"
+    remedy = "run etcd-resize status, and start or replace them first"
+    if any(
+        member.condition == Condition.LOST or (member.instance and member.instance.is_stopped)
+        for member in down
+    ):
+        return Refuse(reason, remedy)
+    return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy)
 
 
 def find_restore_uri_of_failed_stack(failed_stacks: Iterable[Mapping[str, str]]) -> str:

@@ -159,6 +159,9 @@ class FakeStacks:
             raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
         return self.stack
 
+    def find_member_stack(self, parent_id: str, number: int) -> StackDescription | None:
+        return next((stack for name, stack in self.nested.items() if f"-Member{number}-" in name), None)
+
     def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
         return self.failed if name == "etcd" else []
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import cache
 
 from etcd_resize.cloudformation.member_spec import (
@@ -31,6 +32,7 @@ from etcd_resize.planning.rules import (
     RequestedChange,
     preflight_check,
 )
+from etcd_resize.resources.settings.growth import check_growth
 from etcd_resize.resources.settings.markers import replaces_all_members
 
 
@@ -45,7 +47,12 @@ def check_running_cluster(
     becomes_standalone = had_existing_endpoints and not settings.endpoints
     with existing_cluster.add_join_obstacles_to_refusal(stack, state):
         view = _run_preflight_check(
-            stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
+            stack,
+            state,
+            record,
+            budget,
+            becomes_standalone=becomes_standalone,
+            replaces_members=replaces_members,
         )
     existing_cluster.check_upgrade_keeps_login(stack, state, view)
     return view, [
@@ -91,7 +98,13 @@ def _check_upgrade_keeps_v2_api(
 
 
 def _run_preflight_check(
-    stack: Stack, state: State, budget: float, *, becomes_standalone: bool, replaces_members: bool
+    stack: Stack,
+    state: State,
+    record: StoredSettings,
+    budget: float,
+    *,
+    becomes_standalone: bool,
+    replaces_members: bool,
 ) -> ClusterView:
     """Check that the cluster can be changed now, and return its members and their health.
 
@@ -110,7 +123,9 @@ def _run_preflight_check(
 
     def plan_preflight(view: ClusterView, _: Progress) -> Plan:
         names = () if change.managed_addresses else collect_dns_names(view)
-        return preflight_check(view, change, {name for name in names if not resolves(name)})
+        plan = preflight_check(view, change, {name for name in names if not resolves(name)})
+        blocker = None if plan.steps else check_growth(stack, state, record, view)
+        return replace(plan, steps=(blocker,)) if blocker else plan
 
     timeout = min(budget, HEALTH_TIMEOUT_SECONDS, settings.timeout)
     gateway = stack.connect(state, renew=True)

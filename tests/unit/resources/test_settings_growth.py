@@ -1,0 +1,99 @@
+"""Test that a growth beside a voter that is certainly down is refused before an instance launches."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.model.instance_status import READY, InstanceStatus
+from etcd_resize.model.records import StackDescription
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.stack import FakeStack
+
+REFUSAL = "no member can join, because these are down: etcd-2"
+
+
+@pytest.fixture
+def world() -> FakeStack:
+    """Return a stack of three members, whose second does not answer."""
+    stack = FakeStack()
+    stack.resize(3)
+    stack.kill(2)
+    return stack
+
+
+def stop_instance(world: FakeStack) -> None:
+    world.instances.stopped.add(get_entry_instance(world.member_entries[1]))
+
+
+@pytest.mark.parametrize("state", ["stopped", "terminated"])
+def test_growth_is_refused_at_once_if_ec2_shows_that_a_voter_is_down(world: FakeStack, state: str) -> None:
+    getattr(world.instances, state).add(get_entry_instance(world.member_entries[1]))
+    started_at = world.clock.monotonic()
+    deployment = world.deploy(5)
+    assert (deployment.status, len(world.machines)) == ("UPDATE_ROLLBACK_COMPLETE", 3)
+    assert REFUSAL in deployment.reason
+    assert "start 4" not in world.event_summaries
+    assert world.clock.monotonic() - started_at < 5
+
+
+@pytest.mark.parametrize("is_booting", [False, True])
+def test_member_whose_agent_finds_no_etcd_gets_time_to_start(world: FakeStack, *, is_booting: bool) -> None:
+    back_at = world.clock.monotonic() + 20
+    world.get_statuses = lambda identities: dict.fromkeys(
+        identities, InstanceStatus(READY, unit_state="inactive")
+    )
+    world.clock.ticks.append(lambda: is_booting and world.clock.monotonic() > back_at and world.restart(2))
+    if is_booting:
+        assert world.send_settings_event(ClusterSize="5")["Digest"]
+    else:
+        with pytest.raises(Refused, match=REFUSAL):
+            world.send_settings_event(ClusterSize="5")
+
+
+def test_member_that_is_only_silent_does_not_hold_the_instances_back(world: FakeStack) -> None:
+    assert "is not healthy" in world.deploy(5).reason
+    assert "start 4" in world.event_summaries
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"ClusterSize": "5", "Replacements": "blue blue green blue blue blue blue blue"},
+        {"ClusterSize": "5", "Replacements": "green blue blue blue blue blue blue blue"},
+        {"ClusterSize": "5", "AutomaticReplacement": "1-2"},
+        {"ClusterSize": "1"},
+        {"StabilizationSeconds": "6"},
+    ],
+    ids=["replaced", "all replaced", "healed", "shrink", "setting"],
+)
+def test_other_updates_are_allowed(world: FakeStack, changes: dict[str, str]) -> None:
+    stop_instance(world)
+    assert world.send_settings_event(**changes)["Digest"]
+
+
+def test_replacement_of_another_member_does_not_allow_the_growth(world: FakeStack) -> None:
+    stop_instance(world)
+    with pytest.raises(Refused, match=REFUSAL):
+        world.send_settings_event(ClusterSize="5", AutomaticReplacement="1-3")
+
+
+@pytest.mark.parametrize(("subnets", "is_allowed"), [("a,b,c", False), ("c,b", False), ("a,c,c", True)])
+def test_growth_may_move_the_dead_member_to_another_subnet(
+    world: FakeStack, subnets: str, *, is_allowed: bool
+) -> None:
+    stop_instance(world)
+    world.stacks.stack = replace(world.stacks.stack, parameters={"SubnetIds": subnets})
+    world.stacks.nested["etcd-Member2-ABC"] = StackDescription(
+        "CREATE_COMPLETE", parameters={"SubnetId": "b"}
+    )
+    assert (REFUSAL not in world.deploy(5).reason) is is_allowed
+
+
+def test_rollback_of_a_shrink_is_allowed(world: FakeStack) -> None:
+    stop_instance(world)
+    settings = dict(world.settings)
+    world.send_settings_event(ClusterSize="2")
+    assert world.roll_back_settings(settings)["Digest"]
