@@ -41,15 +41,18 @@ class ReportedMember:
     term: int = 0
     applied: int = 0
     lag: int = 0
+    """The number of Raft entries by which the member is behind the most advanced member."""
     db_size: int = 0
     db_in_use: int = 0
     quota_used: float = 0.0
+    """The database size divided by the quota, or 0 if a member of another owner does not report its quota."""
     read_seconds: float | None = None
     write_seconds: float | None = None
     certificate_days: float | None = None
     image: str = ""
     image_days: float | None = None
     newer_image: str = ""
+    """The image that a new member would get, or empty if that image is not newer."""
     serves_v2: bool | None = None
 
     @property

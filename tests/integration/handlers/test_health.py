@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.membership import HEALTH_KEY, format_hex_id
+from etcd_resize.model.membership import HEALTH_KEY
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.processes.etcd import UnmanagedCluster
@@ -27,25 +27,23 @@ def test_report_shows_three_healthy_members_and_then_the_dead_one(
     healthy_report = check_cluster_health(Stack(services, STATE_PREFIX))
     assert healthy_report
     assert [member.healthy for member in healthy_report.members] == [True] * 3
-    assert [member.is_leader for member in healthy_report.members].count(True) == 1
+    assert [member.leader for member in healthy_report.members].count(True) == 1
     for member in healthy_report.members:
-        assert member.member.health.read_seconds > 0
+        assert member.read_seconds
         assert member.write_seconds
-        assert 0 < member.member.health.db_in_use <= member.member.health.db_size
+        assert 0 < member.db_in_use <= member.db_size
         assert 0 <= member.lag < 10
     links = healthy_report.observed.links
     assert links
     assert (len(links.responding), links.unmeasured, links.broken) == (3, (), ())
     assert _list_keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
-    follower = next(member.member.name for member in healthy_report.members if not member.is_leader)
+    follower = next(member.name for member in healthy_report.members if not member.leader)
     cluster.get_member(follower).kill()
     degraded_report = check_cluster_health(Stack(services, STATE_PREFIX))
     assert degraded_report
-    assert [member.member.name for member in degraded_report.members if not member.healthy] == [follower]
-    dead = next(member for member in degraded_report.members if member.member.name == follower)
-    assert f"{dead.member.name} ({format_hex_id(dead.member.id)}): cannot be reached" in map(
-        str, degraded_report.problems
-    )
+    assert [member.name for member in degraded_report.members if not member.healthy] == [follower]
+    dead = next(member for member in degraded_report.members if member.name == follower)
+    assert f"{dead.name} ({dead.id}): cannot be reached" in map(str, degraded_report.problems)
 
 
 def _list_keys(endpoint: str, etcd: Path) -> list[str]:

@@ -173,7 +173,7 @@ def test_quota_of_a_foreign_member_comes_from_its_metrics_and_is_never_assumed()
     world = MonitoredStack(1, existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
     world.etcd.size = QUOTA_BYTES // 2
     world.etcd.metrics[world.etcd.members[0].id] = {"quota": 4 * QUOTA_BYTES}
-    usage = {entry.member.name: entry.quota_used for entry in world.build_health_report().members}
+    usage = {entry.name: entry.quota_used for entry in world.build_health_report().members}
     assert usage == {"m1": 1 / 8, "m2": 0, "etcd-1": 1 / 2}
 
 

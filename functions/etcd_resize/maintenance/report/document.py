@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from collections.abc import Iterator
 from typing import Any
 
 from etcd_resize.cloudformation import response
@@ -12,7 +11,6 @@ from etcd_resize.errors import Problem
 from etcd_resize.maintenance.report.results import (
     AutomationStatus,
     HealthCheck,
-    MemberReport,
     Observations,
     format_member_name_address_and_instance,
     get_days_until_function_certificate_expires,
@@ -28,7 +26,6 @@ from etcd_resize.model.report import (
     ReportedFindings,
     ReportedMember,
     StoredMember,
-    build_reported_member,
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning import clients
@@ -50,7 +47,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         newer_version=observed.newer_etcd,
         wanted=report.size,
         present=report.own_member_count,
-        members=tuple(_build_member_entry(member, view) for member in report.members) if view else (),
+        members=report.members,
         elected=_find_elected_leader_id(view) if view else "",
         managed=tuple(
             StoredMember(managed.name, managed.identity.address, managed.instance, managed.quota)
@@ -87,23 +84,6 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         findings=ReportedFindings(report.problems, (*warnings, *_describe_pending_automatic_actions(report))),
     )
     return to_dict(document)
-
-
-def _build_member_entry(member: MemberReport, view: ClusterView) -> ReportedMember:
-    """Build a member's entry in the report from etcd's view and the results of the check."""
-    return replace(
-        build_reported_member(member.member, view),
-        healthy=member.healthy,
-        problem=member.problem,
-        lag=member.lag,
-        quota_used=member.quota_used,
-        write_seconds=member.write_seconds,
-        certificate_days=member.certificate_days,
-        image=member.image,
-        image_days=member.image_days,
-        newer_image=member.newer_image,
-        serves_v2=member.serves_v2,
-    )
 
 
 def _find_elected_leader_id(view: ClusterView) -> str:
@@ -167,7 +147,7 @@ def format_report_lines(report: HealthCheck) -> list[str]:
     ]
     version_lines = [f"etcd {newer} is a newer patch release"] if newer else []
     lines = (
-        *_format_image_ages(report.members),
+        *_format_image_ages(report),
         *version_lines,
         *map(str, (*report.problems, *_collect_all_warnings(report))),
         *(f"{cause.member}: {cause}" for cause in report.observed.causes),
@@ -181,20 +161,20 @@ def format_report_lines(report: HealthCheck) -> list[str]:
     ]
 
 
-def _format_image_ages(members: Iterable[MemberReport]) -> Iterator[str]:
+def _format_image_ages(report: HealthCheck) -> Iterator[str]:
     """Yield a line about the age of each member's image, as far as it is known."""
-    for member in members:
-        if member.image_days is not None or member.newer_image:
-            days = member.image_days
+    for member, entry in zip(report.view.members if report.view else (), report.members, strict=True):
+        if entry.image_days is not None or entry.newer_image:
+            days = entry.image_days
             age = "has been deregistered" if days is None else f"is {days:.0f} days old"
-            newer = f", and {member.newer_image} is newer" if member.newer_image else ""
-            yield f"{member.member.label} has the image {member.image}, which {age}{newer}"
+            newer = f", and {entry.newer_image} is newer" if entry.newer_image else ""
+            yield f"{member.label} has the image {entry.image}, which {age}{newer}"
 
 
-def _format_member_health(member: MemberReport) -> str:
-    label = f"member {format_hex_id(member.member.id)}"
+def _format_member_health(member: ReportedMember) -> str:
+    label = f"member {member.id}"
     if member.healthy:
-        return f"{label} is healthy: got healthy result from {member.url}"
-    if member.member.health.reachable:
-        return f"{label} is unhealthy: got unhealthy result from {member.url}: {member.problem}"
-    return f"{label} is unreachable: no answer from {member.url}: {member.problem}"
+        return f"{label} is healthy: got healthy result from {member.endpoint}"
+    if member.reachable:
+        return f"{label} is unhealthy: got unhealthy result from {member.endpoint}: {member.problem}"
+    return f"{label} is unreachable: no answer from {member.endpoint}: {member.problem}"

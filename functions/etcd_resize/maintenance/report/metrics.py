@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from etcd_resize.maintenance.report.results import (
     HealthCheck,
-    MemberReport,
     get_days_until_function_certificate_expires,
 )
 from etcd_resize.maintenance.report.warnings import (
@@ -16,9 +15,7 @@ from etcd_resize.maintenance.report.warnings import (
     find_snapshot_check_problem,
 )
 from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.membership import (
-    format_hex_id,
-)
+from etcd_resize.model.report import ReportedMember
 from etcd_resize.planning import clients
 from etcd_resize.planning.health import trends
 
@@ -127,14 +124,14 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
     yield Metric("DnsFailed", "Count", float(bool(observed.dns_problem)))
 
 
-def _build_member_metrics(member: MemberReport) -> Iterator[Metric]:
-    health, name = member.member.health, member.member.name or format_hex_id(member.member.id)
+def _build_member_metrics(member: ReportedMember) -> Iterator[Metric]:
+    name = member.name or member.id
     yield Metric("Healthy", "Count", float(member.healthy), name)
-    if health.reachable:
-        yield Metric("Leads", "Count", float(member.is_leader), name)
-        yield Metric("DbSize", "Bytes", health.db_size, name)
+    if member.reachable:
+        yield Metric("Leads", "Count", float(member.leader), name)
+        yield Metric("DbSize", "Bytes", member.db_size, name)
         yield Metric("Lag", "Count", member.lag, name)
-    if health.read_seconds:
-        yield Metric("ReadTime", "Milliseconds", health.read_seconds * 1000, name)
+    if member.read_seconds:
+        yield Metric("ReadTime", "Milliseconds", member.read_seconds * 1000, name)
     if member.write_seconds is not None:
         yield Metric("WriteTime", "Milliseconds", member.write_seconds * 1000, name)

@@ -22,6 +22,7 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
 from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
+from etcd_resize.model.report import ReportedMember
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.comparison import Comparison
 from etcd_resize.planning.health.evidence import MemberEvidence
@@ -159,38 +160,6 @@ class Observations:
 
 
 @dataclass(frozen=True)
-class MemberReport:
-    """The health of one member."""
-
-    member: Member
-    is_leader: bool
-    healthy: bool
-    lag: int
-    """The number of Raft entries by which the member is behind the most advanced member."""
-    quota_used: float
-    """Database size divided by the quota, or 0 if a member of another owner does not report its quota."""
-    write_seconds: float | None = None
-    """Duration of the test write; None if there was none or it failed."""
-    certificate_days: float | None = None
-    """The days until the member's certificate expires. It is None without TLS or without a response."""
-    problem: str = ""
-    """Why the member is not healthy."""
-    image: str = ""
-    """The image of the member's instance; empty if unknown."""
-    image_days: float | None = None
-    """Age of the image in days; None if unknown."""
-    newer_image: str = ""
-    """The image that a new member would get; empty if it is not newer."""
-    serves_v2: bool = False
-    data_gone: bool = False
-
-    @property
-    def url(self) -> str:
-        """Return the member's client URL, or its peer URL if it has no client URL yet."""
-        return next(iter((*self.member.client_urls, *self.member.peer_urls)))
-
-
-@dataclass(frozen=True)
 class AutomationStatus:
     """The current status of healing, which replaces dead members, or of refreshing, which replaces old images."""
 
@@ -223,7 +192,8 @@ class HealthCheck:
     """Number of members that the stack wants."""
     own_member_count: int
     """The number of ``members`` that belong to this stack, according to the stored state."""
-    members: tuple[MemberReport, ...]
+    members: tuple[ReportedMember, ...]
+    """An entry for each member of ``view``, in the same order."""
     unexpected_members: tuple[Member, ...]
     """The members of this stack that are in the cluster, but are not among the desired members."""
     missing_members: tuple[DesiredMember, ...]

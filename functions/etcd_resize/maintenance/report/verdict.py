@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from etcd_resize.errors import Problem, ProblemKind
 from etcd_resize.maintenance.report.results import (
     DAY_SECONDS,
     HealthCheck,
-    MemberReport,
     Observations,
     find_managed_member,
     format_member_name_address_and_instance,
@@ -31,22 +31,22 @@ from etcd_resize.model.report import (
     DEGRADED,
     HEALTHY,
     UNAVAILABLE,
+    ReportedMember,
+    build_reported_member,
 )
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.causes import find_partition
 from etcd_resize.planning.replacement.refresh import is_newer_image
+
+_DATA_GONE_PROBLEM = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
 
 
 def build_report(observed: Observations) -> HealthCheck:
     """Build the health report from the observations of a cluster."""
     view, state = observed.view, observed.state
     size = observed.size or len(state.reconciled_member_lists[0])
-    members = tuple(_build_member_report(member, observed, view) for member in view.members) if view else ()
-    own = [
-        (member_report.member, managed)
-        for member_report in members
-        if (managed := find_managed_member(state, member_report.member))
-    ]
+    members = {member: _build_member_entry(member, observed, view) for member in view.members} if view else {}
+    own = [(member, managed) for member in members if (managed := find_managed_member(state, member))]
     unexpected = tuple(
         member for member, managed in own if str(managed.desired) not in state.reconciled_member_lists[0]
     )
@@ -76,7 +76,7 @@ def build_report(observed: Observations) -> HealthCheck:
         verdict,
         size,
         len(own),
-        members,
+        tuple(members.values()),
         unexpected,
         missing_members,
         snapshot_age_ratio,
@@ -85,21 +85,21 @@ def build_report(observed: Observations) -> HealthCheck:
     )
 
 
-def _build_member_report(member: Member, observed: Observations, view: ClusterView) -> MemberReport:
+def _build_member_entry(member: Member, observed: Observations, view: ClusterView) -> ReportedMember:
+    """Build a member's entry in the report from etcd's view and the results of the check."""
     health = member.health
     managed = find_managed_member(observed.state, member)
     voter_test = observed.voter_tests.get(member.id, VoterCheck(member.id))
     problem = health.problem or voter_test.problem
-    if data_gone := bool(managed and managed.identity in observed.members_without_data):
-        problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
+    if managed and managed.identity in observed.members_without_data:
+        problem = _DATA_GONE_PROBLEM
     highest_applied = max(member.health.raft_index - member.health.pending_entries for member in view.members)
     reported_quotas = (observed.metrics[host].quota for host in member.hosts if host in observed.metrics)
     quota = managed.quota if managed else next(reported_quotas, None)
     image = managed.image if managed else ""
     created, newest = observed.image_creation_times.get(image), observed.newest_image
-    return MemberReport(
-        member=member,
-        is_leader=member == view.leader,
+    return replace(
+        build_reported_member(member, view),
         healthy=health.serving and not problem,
         lag=highest_applied - (health.raft_index - health.pending_entries) if health.reachable else 0,
         quota_used=health.db_size / quota if quota else 0.0,
@@ -112,7 +112,6 @@ def _build_member_report(member: Member, observed: Observations, view: ClusterVi
         image_days=None if created is None else round((observed.now - created) / DAY_SECONDS, 1),
         newer_image=newest if image and is_newer_image(newest, image, observed.image_creation_times) else "",
         serves_v2=voter_test.serves_v2,
-        data_gone=data_gone,
     )
 
 
@@ -126,7 +125,9 @@ def _find_majority_data_loss(observed: Observations) -> Iterable[Problem]:
         yield Problem("instance", text, f"mount the volume again{advice}")
 
 
-def _find_cluster_problems(observed: Observations, members: Sequence[MemberReport]) -> Iterable[Problem]:
+def _find_cluster_problems(
+    observed: Observations, members: Mapping[Member, ReportedMember]
+) -> Iterable[Problem]:
     """Yield the problems that the cluster view shows: a lost quorum, alarms, unhealthy members and learners."""
     if not (view := observed.view):
         return
@@ -140,20 +141,16 @@ def _find_cluster_problems(observed: Observations, members: Sequence[MemberRepor
         yield Problem(kind, f"alarm {alarm}", member=parse_alarm_member_id(alarm))
     # A member that is cut off also responds late, but not because it is slow.
     cut_off = {cause.member for cause in observed.causes if cause.kind == "partition"}
-    for member_report in members:
-        if not member_report.healthy:
+    for member, entry in members.items():
+        if not entry.healthy:
             kind = (
                 "data-gone"
-                if member_report.data_gone
+                if entry.problem == _DATA_GONE_PROBLEM
                 else "slow"
-                if member_report.problem == TIMEOUT_PROBLEM and member_report.member.name not in cut_off
+                if entry.problem == TIMEOUT_PROBLEM and member.name not in cut_off
                 else "unhealthy"
             )
-            yield Problem(
-                kind,
-                f"{member_report.member.label}: {member_report.problem}",
-                member=format_hex_id(member_report.member.id),
-            )
+            yield Problem(kind, f"{member.label}: {entry.problem}", member=entry.id)
     for learner in view.learners:
         yield Problem(
             "learner", f"{learner.label} is a learner: it has no vote", member=format_hex_id(learner.id)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
 
 from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
 from etcd_resize.maintenance.report.results import (
     DAY_SECONDS,
-    MemberReport,
     Observations,
     find_managed_member,
     get_days_until_function_certificate_expires,
 )
+from etcd_resize.model.membership import Member
+from etcd_resize.model.report import ReportedMember
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning import clients
 from etcd_resize.planning.health.evidence import find_early_warnings
@@ -38,7 +39,7 @@ MAX_SNAPSHOT_AGE_INTERVALS = 2
 """The default maximum age of the newest snapshot, in intervals of the schedule."""
 
 
-def find_warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
+def find_warnings(members: Mapping[Member, ReportedMember], observed: Observations) -> Iterable[Problem]:
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
     if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
@@ -50,8 +51,7 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     if check_problem := find_snapshot_check_problem(observed):
         yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
     lifetimes = {
-        f"the certificate of {member_report.member.label}": member_report.certificate_days
-        for member_report in members
+        f"the certificate of {member.label}": entry.certificate_days for member, entry in members.items()
     }
     for name, days in {
         "the function's certificate": get_days_until_function_certificate_expires(observed),
@@ -65,11 +65,11 @@ def find_warnings(members: Sequence[MemberReport], observed: Observations) -> It
     yield from _find_client_certificate_warnings(members, observed)
     nearly_full = [
         member
-        for member in members
-        if member.quota_used >= NEARLY_FULL_FRACTION and _has_outdated_quota(member, observed)
+        for member, entry in members.items()
+        if entry.quota_used >= NEARLY_FULL_FRACTION and _has_outdated_quota(member, observed)
     ]
     if nearly_full:
-        labels = format_member_labels(member.member for member in nearly_full)
+        labels = format_member_labels(nearly_full)
         text = f"the quota of {labels} is smaller than QuotaBackendBytes"
         yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
     managed_by_name = {managed.name: managed for managed in observed.state.members}
@@ -104,17 +104,11 @@ def _find_dns_warnings(observed: Observations) -> Iterable[Problem]:
         yield Problem("automatic", text, "the stack tries again every minute")
 
 
-def _find_client_certificate_warnings(
-    members: Iterable[MemberReport], observed: Observations
-) -> Iterable[Problem]:
+def _find_client_certificate_warnings(members: Iterable[Member], observed: Observations) -> Iterable[Problem]:
     if isinstance(observed.clients, Problem):
         yield observed.clients
         return
-    names = {
-        host: member_report.member.name or host
-        for member_report in members
-        for host in member_report.member.hosts
-    }
+    names = {host: member.name or host for member in members for host in member.hosts}
     names |= {managed.identity.address: managed.name for managed in observed.state.members}
     copy_bucket = observed.copy_status.bucket if observed.copy_status else ""
     yield from clients.find_crl_delivery_problems(
@@ -125,9 +119,9 @@ def _find_client_certificate_warnings(
     )
 
 
-def _has_outdated_quota(member: MemberReport, observed: Observations) -> bool:
+def _has_outdated_quota(member: Member, observed: Observations) -> bool:
     """Return whether the member has a smaller quota than a new member would get."""
-    managed = find_managed_member(observed.state, member.member)
+    managed = find_managed_member(observed.state, member)
     return managed is not None and managed.quota < observed.quota
 
 
