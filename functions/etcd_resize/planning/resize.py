@@ -42,6 +42,11 @@ from etcd_resize.model.plan import (
     WithdrawAddresses,
 )
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.health.causes import (
+    CHECK_OPTIONS_REMEDY,
+    explain_failed_start,
+    explain_missing_contact,
+)
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
@@ -64,7 +69,6 @@ DEAD_MEMBER_SECONDS = 10.0
 This is longer than a restart of etcd takes. Nothing is lost if the member comes back later, because the others have
 a quorum without it.
 """
-_CHECK_OPTIONS_REMEDY = "check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
 _SAFE_NAME_PATTERN = re.compile(r"[A-Za-z0-9_.-]+")
 LEARNER_START_TIMEOUT_SECONDS = 5.0
 """How long a learner may take to start, while its etcd retries once a second. After the timeout, the learner is
@@ -358,7 +362,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             )
         reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
         # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
-        return (Wait("start", reason, target.ready_timeout, poll_quickly=True, remedy=_CHECK_OPTIONS_REMEDY),)
+        return (Wait("start", reason, target.ready_timeout, poll_quickly=True, remedy=CHECK_OPTIONS_REMEDY),)
     return (command,)
 
 
@@ -406,13 +410,9 @@ def _plan_add_learner(
     desired = new_members[0]
     name, status = desired.name, observed.get_instance_status(desired)
     if progress.unstarted.count(desired.identity.peer_url) >= MAX_JOIN_ATTEMPTS:
-        message = status.last_message or "it has logged nothing"
-        return (
-            Refuse(
-                f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {message}",
-                _CHECK_OPTIONS_REMEDY,
-            ),
-        )
+        cause = explain_failed_start(status)
+        reason = f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {cause.text}"
+        return (Refuse(reason, cause.remedy),)
     command, *later_commands = (
         JoinCommand(new_member, _build_initial_cluster_option(target, view, new_member))
         for new_member in new_members[:2]
@@ -434,14 +434,8 @@ def _plan_add_learner(
         and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
     ):
         return (command,)  # The member was removed externally, but still has its data.
-    reason = f"{name} cannot reach the other members: {status.last_message or 'its etcd has logged nothing'}"
-    remedy = (
-        f"if its connections fail, open port 2380 between all members. Otherwise, {_CHECK_OPTIONS_REMEDY}"
-    )
-    if status.rejects_its_options:
-        reason = f"the etcd of {name} rejects its options: {status.fatal_error}"
-        remedy = "correct the option where you have set it, in EtcdOptions or in BaseUserData"
-    return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=remedy),)
+    cause = explain_missing_contact(name, status)
+    return (Wait("unreachable", cause.text, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=cause.remedy),)
 
 
 def _plan_promotion(
@@ -496,9 +490,9 @@ def _plan_step_for_unready_learner(
     if not learner.health.serving and v2_api.find_v2_crash_error(status.last_message):
         return RemoveMember(learner)  # The next plan then refuses the change.
     if status.exit_count >= MAX_ETCD_EXITS:
+        cause = explain_failed_start(status)
         return Refuse(
-            f"{name} has joined, but its etcd stopped {status.exit_count} times: {status.last_message}",
-            _CHECK_OPTIONS_REMEDY,
+            f"{name} has joined, but its etcd stopped {status.exit_count} times: {cause.text}", cause.remedy
         )
     if not learner.started:
         return _plan_learner_start(learner, desired, status, progress)
@@ -527,7 +521,7 @@ def _plan_learner_start(
         "unstarted",
         f"{desired.name} was added, but has not started etcd yet",
         poll_quickly=True,
-        remedy=_CHECK_OPTIONS_REMEDY,
+        remedy=CHECK_OPTIONS_REMEDY,
     )
 
 

@@ -42,6 +42,7 @@ _FULL_DISK_REMEDY = (
     f" Enlarge the volume, or delete other files ({DISK_HELP})"
 )
 _UNKNOWN_CAUSE = "the cause is unknown"
+CHECK_OPTIONS_REMEDY = "check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
 
 
 def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> Iterator[Problem]:
@@ -69,6 +70,23 @@ def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> I
             )
         if cause:
             yield replace(cause, member=member.name)
+
+
+def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
+    """Explain why the etcd of a new instance has not reached the cluster. The text includes the member's name."""
+    if status.rejects_its_options:
+        remedy = "correct the option where you have set it, in EtcdOptions or in BaseUserData"
+        return Problem("options", f"the etcd of {name} rejects its options: {status.fatal_error}", remedy)
+    return Problem(
+        "join",
+        f"{name} cannot reach the other members: {status.last_message or 'its etcd has logged nothing'}",
+        f"if its connections fail, open port 2380 between all members. Otherwise, {CHECK_OPTIONS_REMEDY}",
+    )
+
+
+def explain_failed_start(status: InstanceStatus) -> Problem:
+    """Explain why the etcd of a learner does not start, or keeps exiting."""
+    return Problem("crash", status.last_message or "it has logged nothing", CHECK_OPTIONS_REMEDY)
 
 
 def _explain_responding_member(
