@@ -20,6 +20,8 @@ _OPTION_ERROR_PREFIXES = (
     "failed to verify flags",
 )
 """The beginnings of the messages with which etcd rejects its command line."""
+NOT_ADDED_ERROR = "member count is unequal"
+"""The error with which the etcd of a new instance exits until its member has been added to the cluster."""
 RUNNING_SCRIPTS_MESSAGE = "running scripts"
 """The message of an instance that has installed etcd, but is still running the user's scripts."""
 
@@ -151,7 +153,7 @@ class InstanceStatus:
 
         In that situation, etcd logs that the cluster has fewer members than it expects.
         """
-        return "member count is unequal" in self.last_message and not self.joined
+        return NOT_ADDED_ERROR in self.last_message and not self.joined
 
     @property
     def rejects_its_options(self) -> bool:

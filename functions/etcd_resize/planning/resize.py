@@ -410,7 +410,7 @@ def _plan_add_learner(
     desired = new_members[0]
     name, status = desired.name, observed.get_instance_status(desired)
     if progress.unstarted.count(desired.identity.peer_url) >= MAX_JOIN_ATTEMPTS:
-        cause = explain_failed_start(status)
+        cause = explain_failed_start(name, status)
         reason = f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {cause.text}"
         return (Refuse(reason, cause.remedy),)
     command, *later_commands = (
@@ -490,7 +490,7 @@ def _plan_step_for_unready_learner(
     if not learner.health.serving and v2_api.find_v2_crash_error(status.last_message):
         return RemoveMember(learner)  # The next plan then refuses the change.
     if status.exit_count >= MAX_ETCD_EXITS:
-        cause = explain_failed_start(status)
+        cause = explain_failed_start(name, status)
         return Refuse(
             f"{name} has joined, but its etcd stopped {status.exit_count} times: {cause.text}", cause.remedy
         )

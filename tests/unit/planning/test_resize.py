@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 from unittest.mock import ANY
 
 import pytest
@@ -427,7 +428,7 @@ def test_next_join_command_is_sent_early_and_lists_preceding_members() -> None:
 
 def test_learner_that_never_starts_is_refused_after_three_attempts() -> None:
     tried = Progress(unstarted=(build_peer_url("10.0.0.2"),) * 3)
-    status = InstanceStatus(READY, "3.5.16", "no space left on device")
+    status = InstanceStatus(READY, "3.5.16", "no space left on device", disk_free_bytes=10**9)
     assert plan_steps(build_goal(1, 2, added=1), build_healthy_view(1), tried, status) == [
         (
             "refuse: m2 was added 3 times, and its etcd did not start: no space left on device:"
@@ -685,6 +686,33 @@ def test_crash_looping_new_member_fails_update_early() -> None:
         (step,) = plan_reconciliation(goal, ObservedState(view, {newcomer: status}), NO_PROGRESS).steps
         assert isinstance(step, Refuse)
         assert step.reason == "m2 has joined, but its etcd stopped 3 times: out of memory"
+
+
+@pytest.mark.parametrize(
+    ("evidence", "cause", "remedy"),
+    [
+        ({"memory_kills": 6}, "the kernel has killed etcd 6 times", "an InstanceType that has more memory"),
+        ({"disk_free_bytes": 0}, "its disk is full", "increase VolumeSize"),
+        ({}, "the cause is unknown", "etcd-resize logs m2"),
+    ],
+)
+def test_crashing_learner_is_refused_with_the_evidence_instead_of_the_error_from_before_it_was_added(
+    evidence: dict[str, Any], cause: str, remedy: str
+) -> None:
+    error = "error validating peerURLs: member count is unequal"
+    status = replace(
+        READY_STATUS,
+        joined=True,
+        exit_count=MAX_ETCD_EXITS,
+        last_message=error,
+        fatal_error=error,
+        **evidence,
+    )
+    view = build_view(build_member(1), build_member(2, up=False, learner=True))
+    (refusal,) = plan_steps(build_goal(1, 2, added=2), view, status=status)
+    assert refusal.startswith(f"refuse: m2 has joined, but its etcd stopped 3 times: {cause}")
+    assert remedy in refusal
+    assert "unequal" not in refusal
 
 
 def test_learner_of_3_6_is_promoted_among_older_members_only_after_probation() -> None:

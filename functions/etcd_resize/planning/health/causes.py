@@ -10,7 +10,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from etcd_resize.errors import Problem, shorten_message
-from etcd_resize.model.instance_status import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
+from etcd_resize.model.instance_status import (
+    FAILED,
+    INSTALLING,
+    LEGACY_PROTOCOL,
+    NOT_ADDED_ERROR,
+    UNREACHABLE,
+    InstanceStatus,
+)
 from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.text import escape_text, format_command
@@ -84,8 +91,14 @@ def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
     )
 
 
-def explain_failed_start(status: InstanceStatus) -> Problem:
+def explain_failed_start(name: str, status: InstanceStatus) -> Problem:
     """Explain why the etcd of a learner does not start, or keeps exiting."""
+    member = MemberEvidence(name, status=status)
+    if cause := _find_resource_problem(member):
+        # The rollback deletes the instance, so it is of no use to make room on this volume.
+        return replace(cause, remedy="increase VolumeSize") if cause.kind == "disk" else cause
+    if status.joined and NOT_ADDED_ERROR in status.last_message:
+        return Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
     return Problem("crash", status.last_message or "it has logged nothing", CHECK_OPTIONS_REMEDY)
 
 
@@ -146,16 +159,13 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
 
 
 def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
-    """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none.
-
-    etcd's own error is always quoted, because it may show a second cause.
-    """
+    """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none."""
     status = member.status
-    error = _quote(status.fatal_error) if status.fatal_error else ""
+    error = _quote_fatal_error(status)
     if status.stopped:
         return Problem("stopped", "a repair or a restore has stopped etcd")
-    if cause := _find_disk_problem(member) or _find_exhausted_resource(member):
-        return replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if error else cause
+    if cause := _find_resource_problem(member):
+        return cause
     if status.has_wrong_permissions:
         text = f"its files have the wrong owner or mode, and etcd has exited with {error}"
         return Problem("permissions", text, "a restart of the instance corrects them, and keeps the data")
@@ -169,6 +179,31 @@ def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
     if status.state == FAILED:
         return Problem("crash", f"its installation has failed with {_quote(status.last_message)}")
     return None
+
+
+def _find_resource_problem(member: MemberEvidence) -> Problem | None:
+    """Return the problem of the disk or of another resource that has stopped etcd, or None if there is none.
+
+    etcd's own error is also quoted, because it may show a second cause.
+    """
+    cause, error = (
+        _find_disk_problem(member) or _find_exhausted_resource(member),
+        _quote_fatal_error(member.status),
+    )
+    return (
+        replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if cause and error else cause
+    )
+
+
+def _quote_fatal_error(status: InstanceStatus) -> str:
+    """Quote the error with which etcd has exited, or return an empty string if there is none.
+
+    An etcd that is killed logs nothing, so the last error can date from before its member was added. That error is
+    harmless, and is ignored.
+    """
+    error = status.fatal_error or ""
+    is_outdated = NOT_ADDED_ERROR in error and (status.joined or status.memory_kills)
+    return _quote(error) if error and not is_outdated else ""
 
 
 def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
@@ -188,7 +223,7 @@ def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
     # An earlier kill does not explain an etcd that has since run for long, or has exited with an error of its own.
     if (
         status.memory_kills
-        and not status.fatal_error
+        and not _quote_fatal_error(status)
         and (status.etcd_uptime_seconds or 0) < MAX_STARTUP_SECONDS
     ):
         return Problem("out-of-memory", describe_memory_kills(status.memory_kills), MEMORY_REMEDY)
