@@ -73,7 +73,7 @@ class Situation:
     console_failures: Mapping[str, str] = field(default_factory=dict)
     """The failure that the console of each silent instance shows, by the name of its member."""
     recorded_version: str = ""
-    """The stack's output ``EtcdVersion``, which is the version of etcd at the last successful reconciliation."""
+    """The stack's output ``EtcdVersion``, which a rollback can leave older than the version that the members run."""
 
     @property
     def displayed_instances(self) -> list[MemberInstance]:

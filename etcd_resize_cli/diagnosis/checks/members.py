@@ -332,7 +332,7 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
 
     The functions of release 0.8 and earlier do not report these, so an outdated ``EtcdVersion`` is also detected
     here. It returns from a file of parameters, or when an upgrade fails after the old members have left. Such an
-    upgrade can also leave the recorded version outdated, which new members get if no parameter selects one.
+    upgrade can also leave the recorded version outdated, which new members may get if no parameter selects one.
     """
     if problems := situation.report.select_problems("join"):
         yield from (Finding.from_problem(problem, Severity.WARNING) for problem in problems)
@@ -347,5 +347,9 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
     running = releases.parse_version(lowest)
     if configured and running and running[:2] > configured[:2]:
         configured_text = ".".join(map(str, configured))
-        text = f"the members run etcd {lowest}, but new ones would get {configured_text}, and could not join"
+        text = (
+            f"the members run etcd {lowest}, but new ones would get {configured_text}, and could not join"
+            if is_selected
+            else f"the members run etcd {lowest}, but the stack has not completed the upgrade from {configured_text}"
+        )
         yield Finding("outdated", text, actions=(Subcommand(("upgrade", lowest)),))

@@ -106,6 +106,8 @@ def test_only_voters_are_not_said_to_be_superfluous_after_a_late_rollback(
     assert "with etcd 3.7.4 (etcd-1 at 10.0.0.11, " in first.text
     assert first.command == f"etcd-resize {command}"
     assert {finding.kind for finding in others} <= {"outdated"}
+    # The output does not prove which version a new member gets, but the parameter does.
+    assert any("would get" in finding.text for finding in others) == ("3.6.17" in parameters.values())
 
 
 @pytest.mark.parametrize("stored", [(), (1, 2)], ids=["response lost", "cancelled"])
