@@ -22,7 +22,7 @@ from botocore.exceptions import (
     UnauthorizedSSOTokenError,
 )
 
-from etcd_resize.errors import EtcdResizeError, InvalidRequest
+from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.manual import format_reading_hints
@@ -241,7 +241,12 @@ def _run_command_and_report_errors(
     except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, CommandError) as error:
         denials.dismiss(error)
         denials.warn_about_skipped_steps()
-        record_run(text := denials.format_denial(error) or _format_error(error))
+        # The remedies of the state store are meant for the functions, so the user sees the error of AWS instead.
+        is_from_store = isinstance(error, Refused) and isinstance(
+            error.__cause__, BotoCoreError | ClientError
+        )
+        cause = (is_from_store and error.__cause__) or error
+        record_run(text := denials.format_denial(cause) or _format_error(cause))
         print(text, file=sys.stderr)
         for hint in format_reading_hints(text):
             print(hint, file=sys.stderr)

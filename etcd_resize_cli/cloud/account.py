@@ -12,6 +12,7 @@ import boto3
 from botocore.config import Config
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
+from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.errors import CommandError
@@ -78,6 +79,8 @@ class Account:
             return enable_tcp_keepalive(client)
         config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)
+        if service == "s3":
+            client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         if service == "ec2":
             for operation in ("StartInstances", "StopInstances", "TerminateInstances"):
                 client.meta.events.register_first(

@@ -11,12 +11,11 @@ from rich.console import Console
 
 from etcd_resize.aws import format_aws_error, get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
-from etcd_resize.errors import MalformedRecord
-from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize.errors import Refused
 from etcd_resize.planning.dns import find_member_records
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stored_state import read_state
 
 
 def delete_leftover_records(account: Account, stack: Stack, console: Console) -> None:
@@ -24,13 +23,12 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
     zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
     if not (zone and domain):
         return
-    route53, key = account.client("route53"), f"{stack.state_prefix}/state.json"
+    route53 = account.client("route53")
     try:
         existing = list_domain_records(route53, zone, domain)
         if not any("SetIdentifier" in record for record in existing):
             return
-        response = account.client("s3").get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)
-        state = from_dict(State, parse_json_object(response["Body"].read(), key), key)
+        state = read_state(account, stack)
         members = (
             member
             for member in (*state.dns_names, *state.abandoned_dns_names)
@@ -40,8 +38,7 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
             route53.change_resource_record_sets(
                 HostedZoneId=zone, ChangeBatch=build_change_batch((), records)
             )
-    except (BotoCoreError, ClientError, MalformedRecord) as error:
+    except (BotoCoreError, ClientError, Refused) as error:
         if get_error_code(error) != ZONE_NOT_FOUND_CODE:
-            console.print(
-                f"The hosted zone {zone} may still have the members' records in {domain}: {format_aws_error(error)}"
-            )
+            reason = error.problem.text if isinstance(error, Refused) else format_aws_error(error)
+            console.print(f"The hosted zone {zone} may still have the members' records in {domain}: {reason}")

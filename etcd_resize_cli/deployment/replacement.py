@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from botocore.exceptions import BotoCoreError, ClientError
-
 from etcd_resize.aws import get_error_code
-from etcd_resize.errors import MalformedRecord, Missing
+from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, State, StoredSettings
-from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stored_state import open_state_store, read_state
 from etcd_resize_cli.errors import CommandError
 
 
@@ -55,11 +53,9 @@ def get_cpu_architecture(account: Account, stack: Stack) -> str:
 
 def try_read_state(account: Account, stack: Stack) -> State | None:
     """Return the cluster's stored state, or None if it cannot be read for any reason."""
-    key = f"{stack.state_prefix}/state.json"
     try:
-        response = account.client("s3").get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)
-        return from_dict(State, parse_json_object(response["Body"].read(), key), key)
-    except (BotoCoreError, ClientError, CommandError, MalformedRecord):
+        return read_state(account, stack)
+    except (CommandError, Refused):
         return None
 
 
@@ -68,16 +64,15 @@ def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | No
 
     Raise CommandError if the settings have been deleted.
     """
-    s3, key = account.client("s3"), f"{stack.state_prefix}/settings.json"
     try:
-        body = s3.get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)["Body"].read()
-    except s3.exceptions.NoSuchKey as missing:
-        raise CommandError(str(Missing(key))) from missing
-    except ClientError as refused:
+        settings = open_state_store(account, stack).read_settings(stack.state_prefix)
+    except Refused as refused:
         if get_error_code(refused) != "AccessDenied":
             raise
         return None
-    return from_dict(StoredSettings, parse_json_object(body, key), key)
+    if settings is None:
+        raise CommandError(str(Missing(f"{stack.state_prefix}/settings.json")))
+    return settings
 
 
 def _parse_assignments(output: str) -> dict[str, str]:

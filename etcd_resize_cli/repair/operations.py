@@ -16,12 +16,11 @@ from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
-from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
-from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud import resource_inventory, stored_state
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
@@ -110,11 +109,7 @@ class StackOperations:
 
     def read_state(self) -> State:
         """Return the cluster's stored state."""
-        key = f"{self.stack.state_prefix}/state.json"
-        response = self.account.client("s3").get_object(
-            Bucket=self.stack.get_output("SnapshotsBucket"), Key=key
-        )
-        return from_dict(State, parse_json_object(response["Body"].read(), key), key)
+        return stored_state.read_state(self.account, self.stack)
 
     def plan_certificate_renewal_retry(self) -> list[Repair]:
         """Return a repair that retries the renewal of certificates if its alarm is firing."""

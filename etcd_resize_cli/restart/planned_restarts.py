@@ -5,14 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 
-from botocore.exceptions import BotoCoreError, ClientError
-
-from etcd_resize.errors import MalformedRecord
-from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, PlannedRestarts
-from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
+from etcd_resize.errors import Refused
+from etcd_resize.model.health_history import PlannedRestarts
 from etcd_resize.planning.health.trends import add_planned_restarts
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stored_state import open_state_store
 from etcd_resize_cli.errors import CommandError
 
 
@@ -22,16 +20,15 @@ def try_record_planned_restarts(account: Account, stack: Stack, member_ids: Coll
     No error is raised, because a restart must also work for a user who has no access to the bucket.
     """
     try:
-        s3, bucket = account.client("s3"), stack.get_output("SnapshotsBucket")
-        key = f"{stack.state_prefix}/{PLANNED_RESTARTS_OBJECT_NAME}"
+        store = open_state_store(account, stack)
         try:
-            body = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
-            restarts = from_dict(PlannedRestarts, parse_json_object(body, key), key)
-        except (ClientError, MalformedRecord):
+            restarts = store.read_planned_restarts(stack.state_prefix)
+        except Refused:
             # The record covers only the last minutes, so little is lost if it starts again.
             restarts = PlannedRestarts()
-        body = to_json(add_planned_restarts(restarts, member_ids, time.time())).encode()
-        s3.put_object(Bucket=bucket, Key=key, Body=body, ContentType="application/json")
-    except (BotoCoreError, ClientError, CommandError):
+        store.write_planned_restarts(
+            stack.state_prefix, add_planned_restarts(restarts, member_ids, time.time())
+        )
+    except (CommandError, Refused):
         return False
     return True

@@ -29,7 +29,7 @@ from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, S
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
-from etcd_resize_cli.restart.gate import BucketLockStore
+from etcd_resize_cli.cloud.stored_state import open_state_store
 from playground.client.local import Playground
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.clock import FakeClock
@@ -129,7 +129,7 @@ def test_function_and_command_exclude_each_other_even_after_a_holder_times_out(
     aws.client("s3").create_bucket(Bucket=name)
     stores: list[LockStore] = [
         Bucket(name),
-        BucketLockStore(Mock(client=aws.client), Mock(get_output=lambda _: name)),
+        open_state_store(Mock(client=aws.client), Mock(get_output=lambda _: name)),
     ]
     first, second = reversed(stores) if is_command_first else stores
     assert first.read_restart_lock(PREFIX) == second.read_restart_lock(PREFIX) == RestartLock()

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import boto3
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
 from etcd_resize.aws.multipart import Original, upload_with_server_side_copies
@@ -57,20 +58,24 @@ _T = TypeVar("_T")
 class ObjectStore:
     """The base class for access to a bucket's objects. Every method raises Refused if an S3 call fails."""
 
-    def __init__(self, name: str, kms_key: str = "") -> None:
+    def __init__(self, name: str, kms_key: str = "", *, client: Any = None) -> None:
         """Open the bucket with this name.
 
         ``kms_key`` encrypts the private keys in the bucket. Without it, the bucket's default encryption applies.
+
+        ``client`` replaces the functions' own S3 client. It must retry conflicts with ``get_conflict_retry_delay``.
         """
-        self._name = name
+        self._name, self._client = name, client
         self._kms_key = kms_key
         self._etags: dict[str, str] = {}
         """The ETag of each object when it was last read or written, by key. It is empty if the object did not exist."""
 
     @cached_property
     def _s3(self) -> Any:
+        if self._client is not None:
+            return self._client
         client = boto3.client("s3", config=CLIENT_CONFIG.merge(_REGIONAL_ENDPOINT_CONFIG))
-        client.meta.events.register("needs-retry.s3.PutObject", _get_conflict_retry_delay)
+        client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         return client
 
     def _get_object(self, key: str, *, fail_if_deleted: bool = False) -> bytes | None:
@@ -82,8 +87,10 @@ class ObjectStore:
         with self._translate_errors(f"read {key}"):
             try:
                 response = self._s3.get_object(Bucket=self._name, Key=key)
-            except self._s3.exceptions.NoSuchKey as error:
-                headers = error.response["ResponseMetadata"].get("HTTPHeaders", {})
+            except ClientError as error:
+                if get_error_code(error) != "NoSuchKey":
+                    raise
+                headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
                 if fail_if_deleted and headers.get("x-amz-delete-marker") == "true":
                     raise Missing(key) from error
                 self._etags[key] = ""
@@ -137,7 +144,7 @@ class ObjectStore:
         return translate_aws_errors_with_remedy(f"{action} in the bucket {self._name}", remedy)
 
 
-def _get_conflict_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
+def get_conflict_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
     """Return the seconds before boto3 retries a conflicting write, or None for no retry.
 
     S3 responds with status 409 if concurrent requests for an object conflict. It has not evaluated the condition in

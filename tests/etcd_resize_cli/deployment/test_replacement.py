@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
@@ -29,9 +30,6 @@ class FakeS3Account:
     If ``error`` is given, reading the settings raises that error instead.
     """
 
-    class exceptions:  # noqa: N801 - as boto3 calls it
-        NoSuchKey = KeyError
-
     def __init__(self, error: Exception | None = None) -> None:
         self._error = error
 
@@ -43,7 +41,7 @@ class FakeS3Account:
         if self._error:
             raise self._error
         settings = StoredSettings("arn", (), markers=ReplacementMarkers(last_automatic_number=7))
-        return {"Body": io.BytesIO(json.dumps(to_dict(settings)).encode())}
+        return {"Body": io.BytesIO(json.dumps(to_dict(settings)).encode()), "ETag": "version"}
 
 
 def get_replacement_parameters(
@@ -79,8 +77,16 @@ def test_unknown_member_and_missing_settings_are_errors() -> None:
         get_replacement_parameters("etcd-4", parameters={})
     with pytest.raises(CommandError, match="run etcd-resize repair"):
         get_replacement_parameters(
-            "etcd-1", parameters={"AutomaticReplacement": ""}, bucket=FakeS3Account(KeyError())
+            "etcd-1",
+            parameters={"AutomaticReplacement": ""},
+            bucket=FakeS3Account(ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")),
         )
+
+
+def test_missing_state_is_unknown_instead_of_empty() -> None:
+    account = Mock()
+    account.client("s3").get_object.side_effect = ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
+    assert replacement.try_read_state(account, Stack("prod", "arn", "UPDATE_COMPLETE", {}, OUTPUTS)) is None
 
 
 def test_a_user_who_may_not_read_the_bucket_can_still_replace_a_member() -> None:

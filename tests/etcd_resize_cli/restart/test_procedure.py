@@ -46,10 +46,11 @@ class FakeCluster:
             raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
         return {"Body": io.BytesIO(self.objects[request["Key"]]), "ETag": "version"}
 
-    def put_object(self, **request: Any) -> None:
+    def put_object(self, **request: Any) -> dict[str, str]:
         if not self.may_write_bucket:
             raise ClientError({"Error": {"Code": "AccessDenied"}}, "PutObject")
         self.objects[request["Key"]] = request["Body"]
+        return {"ETag": "version"}
 
     def build_report(self, *_: object) -> HealthReport:
         members = [

@@ -341,10 +341,11 @@ class SimulatedS3:
         body = to_json(self.world.bucket.read_restart_lock(prefix))
         return {"Body": io.BytesIO(body.encode()), "ETag": body}
 
-    def put_object(self, **request: Any) -> None:
+    def put_object(self, **request: Any) -> dict[str, str]:
         prefix, _, name = request["Key"].rpartition("/")
         if name == RESTART_LOCK_OBJECT_NAME:
             self.world.bucket.write_restart_lock(prefix, from_dict(RestartLock, json.loads(request["Body"])))
+        return {"ETag": request["Body"].decode()}
 
 
 class SimulatedInstanceControl(InstanceControl):

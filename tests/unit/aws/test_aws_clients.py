@@ -21,7 +21,7 @@ from botocore.stub import Stubber
 from urllib3.util import connection
 
 from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
-from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.bucket import Bucket, StateStore
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
@@ -39,7 +39,9 @@ from etcd_resize.model.records import (
     StackDescription,
     State,
 )
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize_cli.cloud.account import Account
 from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
@@ -179,6 +181,14 @@ def test_conflicting_write_is_retried(aws_responses: list[tuple[int, str]]) -> N
     aws_responses += [conflict] * 100
     with pytest.raises(Refused, match="ConditionalRequestConflict"):
         Bucket("b").write_state(STATE_PREFIX, STATE, '"1"')
+
+
+def test_command_also_retries_a_conflicting_write_of_the_lock(aws_responses: list[tuple[int, str]]) -> None:
+    """The command would otherwise take the lock for inaccessible, and restart a member without it."""
+    aws_responses += [(409, "ConditionalRequestConflict"), (200, "")]
+    store = StateStore("b", client=Account("eu-west-1").client("s3"))
+    assert store.write_restart_lock(STATE_PREFIX, RestartLock(1.0))
+    assert not aws_responses
 
 
 def test_throttled_ec2_call_is_retried_for_several_seconds(aws_responses: list[tuple[int, str]]) -> None:
