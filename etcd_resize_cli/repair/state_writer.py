@@ -8,11 +8,12 @@ from functools import cached_property
 from typing import Any
 
 from etcd_resize.aws import find_instances
+from etcd_resize.aws.bucket import deserialize_member_record, serialize_member_record
 from etcd_resize.aws.queries import parse_image
 from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.records import State, StoredSettings, get_member_record_key
+from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
@@ -53,6 +54,10 @@ class StateWriter:
     def _read_settings(self) -> StoredSettings:
         key = f"{self._prefix}/settings.json"
         return from_dict(StoredSettings, parse_json_object(self._objects.read_object(key), key), key)
+
+    def _read_member_record(self, desired: DesiredMember) -> MemberRecord:
+        key = get_member_record_key(desired.identity)
+        return deserialize_member_record(parse_json_object(self._objects.read_object(key), key), key)
 
     def rebuild_and_write_settings(self) -> None:
         """Rebuild settings.json from the stack's template and parameters, and write it to the S3 bucket."""
@@ -95,9 +100,7 @@ class StateWriter:
         record = state_rebuild.rebuild_member_record(
             desired.name, self._describe_instance(desired.instance), settings, stored_settings.version
         )
-        self._objects.write_json(
-            get_member_record_key(desired.identity), {**to_dict(record), "answer": dict(record.response)}
-        )
+        self._objects.write_json(get_member_record_key(desired.identity), serialize_member_record(record))
 
     def _describe_instance(self, instance: str) -> state_rebuild.InstanceAttributes:
         ec2 = self._account.client("ec2")
@@ -142,15 +145,7 @@ class StateWriter:
             if not is_rolling_back or view.find_member_by_url(desired.identity.peer_url)
         ]
         creation_settings = {
-            desired: tuple(
-                map(
-                    tuple,
-                    json.loads(self._objects.read_object(get_member_record_key(desired.identity)))[
-                        "settings"
-                    ],
-                )
-            )
-            for desired in desired_members
+            desired: self._read_member_record(desired).settings for desired in desired_members
         }
         protected = [
             desired for desired in desired_members if self._describe_instance(desired.instance).protected

@@ -336,19 +336,17 @@ class StateStore(ObjectStore):
 
     def read_member_record(self, identity: Identity) -> MemberRecord | None:
         """Return the stored UserData and launch settings of a member, or None if the member has no record."""
-        stored = self._read_json(get_member_record_key(identity))
-        if not stored:
-            return None
-        if isinstance(stored.get("answer"), dict):  # The response is stored as an object, not as pairs.
-            stored["answer"] = [*stored["answer"].items()]
-        return from_dict(MemberRecord, stored, get_member_record_key(identity))
+        key = get_member_record_key(identity)
+        stored = self._read_json(key)
+        return deserialize_member_record(stored, key) if stored else None
 
     def write_member_record_if_unchanged(self, identity: Identity, record: MemberRecord) -> bool:
         """Write the member's record, unless another writer has changed the stored record since it was read.
 
         Returns whether the record was written.
         """
-        return self._replace_if_unchanged(get_member_record_key(identity), serialize_member_record(record))
+        body = _dump_json(serialize_member_record(record))
+        return self._replace_if_unchanged(get_member_record_key(identity), body)
 
     def read_legacy_records(
         self, cluster: str
@@ -390,12 +388,19 @@ class StateStore(ObjectStore):
         return parse_json_object(body, key) if body is not None else None
 
 
-def serialize_member_record(record: MemberRecord) -> bytes:
-    """Serialize a member's record as JSON for S3.
+def serialize_member_record(record: MemberRecord) -> dict[str, Any]:
+    """Convert a member's record into the JSON object that S3 stores.
 
     The response attributes become a JSON object, because release 0.2 stored them in that form.
     """
-    return _dump_json({**to_dict(record), "answer": dict(record.response)})
+    return {**to_dict(record), "answer": dict(record.response)}
+
+
+def deserialize_member_record(stored: Mapping[str, Any], key: str) -> MemberRecord:
+    """Convert the JSON object with this S3 key into a member's record."""
+    if isinstance(stored.get("answer"), dict):
+        stored = {**stored, "answer": [*stored["answer"].items()]}
+    return from_dict(MemberRecord, stored, key)
 
 
 def _dump_json(record: Mapping[str, object]) -> bytes:
