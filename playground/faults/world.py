@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.errors import EtcdResizeError
+from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -29,6 +29,7 @@ from playground.machines.machines import Machine
 
 RETRY_DELAYS_SECONDS = "1", "2"
 """The delays after which Lambda retries the event of a function that died. On AWS, they are one and two minutes."""
+REPAIR_TIMEOUT_SECONDS = 300.0
 
 
 class FaultWorld(World):
@@ -83,6 +84,24 @@ class FaultWorld(World):
     def cancel_update(self) -> None:
         """Cancel the stack update that is in progress."""
         self._cloudformation.cancel_update_stack(StackName=self.stack)
+
+    def remove_member(self, peer_url: str) -> None:
+        """Remove a member as `etcdctl member remove` does, and retry until etcd accepts the removal."""
+
+        def try_remove() -> bool:
+            with self.connect() as etcd:
+                member = etcd.observe_cluster().find_member_by_url(peer_url)
+                if member:
+                    with contextlib.suppress(Retryable):
+                        etcd.remove(member)
+            return self.read_cluster_view().find_member_by_url(peer_url) is None
+
+        wait_until(try_remove, f"the member at {peer_url} is removed", 20)
+
+    def run_repair(self) -> None:
+        """Run `etcd-resize repair`. Its exit status is ignored, because the cluster may still need an update."""
+        command = ("etcd-resize", "repair", "--stack", self.stack, "--yes")
+        self.playground.run_command(*command, timeout=REPAIR_TIMEOUT_SECONDS, check=False)
 
     # ---- Inspection ----
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 
-from etcd_resize.errors import Retryable
 from etcd_resize.etcd import client as gateway
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
-from playground.host.waiting import wait_until
 
 FOREIGN_PEER_URL = "http://127.0.0.254:2380"
 """The peer URL of the learner that the other client adds. This learner never starts."""
@@ -33,7 +30,7 @@ def check_foreign_learner_causes_rollback(world: FaultWorld, _: ResponseMailbox)
         world.read_cluster_view().find_member_by_url(FOREIGN_PEER_URL),
         "the other client's learner was removed",
     )
-    _remove_member(world, FOREIGN_PEER_URL)
+    world.remove_member(FOREIGN_PEER_URL)
 
 
 def check_resize_survives_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -47,14 +44,14 @@ def check_resize_survives_temporary_foreign_learner(world: FaultWorld, _: Respon
             etcd.add_learner(FOREIGN_PEER_URL)
         world.write_control_file("go-on")
         time.sleep(FOREIGN_LEARNER_SECONDS)
-        _remove_member(world, FOREIGN_PEER_URL)
+        world.remove_member(FOREIGN_PEER_URL)
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def check_resize_survives_external_learner_removal(world: FaultWorld, _: ResponseMailbox) -> None:
     """Remove the new learner just before the Lambda function promotes it, and check that the resize completes."""
     with world.pause_resize_at("before-promote", 2):
-        _remove_member(world, _get_peer_url(world, 2))
+        world.remove_member(_get_peer_url(world, 2))
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
@@ -70,7 +67,7 @@ def check_resize_survives_external_promotion(world: FaultWorld, _: ResponseMailb
 def check_shrink_survives_external_member_removal(world: FaultWorld, _: ResponseMailbox) -> None:
     """Remove a member just before the Lambda function would remove it, and check that the resize completes."""
     with world.pause_resize_at("before-remove", 1):
-        _remove_member(world, _get_peer_url(world, 2))
+        world.remove_member(_get_peer_url(world, 2))
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
@@ -116,20 +113,6 @@ def check_resize_clears_stale_nospace_alarm(world: FaultWorld, _: ResponseMailbo
 
 def _get_peer_url(world: FaultWorld, number: int) -> str:
     return world.get_member(number).peer_urls[0]
-
-
-def _remove_member(world: FaultWorld, peer_url: str) -> None:
-    """Remove a member as `etcdctl member remove` does, and retry until etcd accepts the removal."""
-
-    def try_remove() -> bool:
-        with world.connect() as etcd:
-            member = etcd.observe_cluster().find_member_by_url(peer_url)
-            if member:
-                with contextlib.suppress(Retryable):
-                    etcd.remove(member)
-        return world.read_cluster_view().find_member_by_url(peer_url) is None
-
-    wait_until(try_remove, f"the member at {peer_url} is removed", 20)
 
 
 def _build_external_change_fault(

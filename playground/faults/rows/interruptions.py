@@ -27,7 +27,6 @@ from playground.faults.rows.resizes import (
 )
 from playground.faults.world import RETRY_DELAYS_SECONDS, FaultWorld
 
-REPAIR_TIMEOUT_SECONDS = 300.0
 KILL_AND_RETRY_STEPS = {
     GROW: ("settings", "userdata", "turn", "order", "add", "protect", "promote", "accept", "answer"),
     SHRINK: ("snapshot", "move-leader", "remove", "unprotect", "accept", "answer"),
@@ -118,8 +117,7 @@ def check_cancelled_resize_rolls_back(
         if resize.initial_size == 2:  # noqa: PLR2004 - A lone member looks as if it had been forced.
             refusal = world.deploy(resize.initial_size + 1).reason
             world.expect(REPAIR_COMMAND in refusal, f"the next resize does not ask for a repair: {refusal}")
-            repair = ("etcd-resize", "repair", "--stack", world.stack, "--yes")
-            world.playground.run_command(*repair, timeout=REPAIR_TIMEOUT_SECONDS, check=False)
+            world.run_repair()
         world.deploy(resize.initial_size + 1)
         world.wait_for_healthy_voters(resize.initial_size + 1)
         return
