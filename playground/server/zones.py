@@ -28,6 +28,7 @@ CHANGE_DURATION_SECONDS = 0.2
 WRITE_RETRY_SECONDS, DELETE_RETRY_SECONDS = 0.5, 60.0
 """How long CloudFormation retries writing and deleting records, respectively, while Route 53 is busy."""
 BUSY_MESSAGE = "The request was rejected because Route 53 was still processing a prior request."
+OUTSIDE_ZONE_MESSAGE = "RRSet with DNS name {name} is not permitted in zone {apex}"
 MAX_MULTIVALUE_ANSWERS = 8
 """The maximum number of multivalue records in one DNS response."""
 
@@ -37,14 +38,19 @@ _busy_until: dict[str, float] = {}
 
 
 def patch_route53_api(propagation: Propagation) -> None:
-    """Make Route 53 reject a change while the zone is busy, and report a change as pending until it is served."""
+    """Make Route 53's API as strict as on AWS, and report a change as pending until it is served.
+
+    A change is rejected while the zone is busy, and if it has a name outside the zone.
+    """
     change_records, new_change, get_change = (
         route53._change_resource_record_sets,
         route53._new_change,
         route53._get_change,
     )
 
-    def change_records_unless_busy(zone: str, body: bytes) -> Any:
+    def validate_and_change_records(zone: str, body: bytes) -> Any:
+        if problem := _find_name_outside_zone(zone, body):
+            return route53._error_response("InvalidChangeBatch", f"[{problem}]")
         if _is_zone_busy_else_mark_busy(zone):
             return route53._error_response("PriorRequestNotComplete", BUSY_MESSAGE)
         propagation.begin_change(zone, route53._records.get(zone, []))
@@ -60,9 +66,29 @@ def patch_route53_api(propagation: Propagation) -> None:
             change["status"] = "PENDING" if propagation.is_pending(change["deadline"]) else "INSYNC"
         return get_change(change_id)
 
-    route53._change_resource_record_sets = change_records_unless_busy
+    route53._change_resource_record_sets = validate_and_change_records
     route53._new_change = new_change_with_deadline
     route53._get_change = get_change_with_status
+
+
+def _find_name_outside_zone(zone: str, body: bytes) -> str:
+    """Return Route 53's error message if a change batch has a name outside the zone, or otherwise an empty string.
+
+    An unknown zone and a malformed body are left to ministack, which rejects them.
+    """
+    request = route53._parse_body(body)
+    if request is None or zone not in route53._zones:
+        return ""
+    apex = route53._zones[zone]["name"].lower()
+    for element in request.iterfind(".//{*}ResourceRecordSet/{*}Name"):
+        name = route53._normalise_name((element.text or "").lower())
+        if name and not _is_name_in_zone(name, apex):
+            return OUTSIDE_ZONE_MESSAGE.format(name=name, apex=apex)
+    return ""
+
+
+def _is_name_in_zone(name: str, apex: str) -> bool:
+    return f".{name}".endswith(f".{apex}")
 
 
 def build_handlers(propagation: Propagation) -> dict[str, Record]:
@@ -199,7 +225,7 @@ def _find_record_rejection_reason(new_record: Record, records: list[Record], ape
     same_name = [record for record in records if record["Name"] == name]
     same_name_and_type = [record for record in same_name if record["Type"] == record_type]
     problems = {
-        f"RRSet with DNS name {name} is not permitted in zone {apex}": not f".{name}".endswith(f".{apex}"),
+        OUTSIDE_ZONE_MESSAGE.format(name=name, apex=apex): not _is_name_in_zone(name, apex),
         "Expected exactly one of [Weight, Region, Failover, GeoLocation, or MultiValueAnswer] with SetIdentifier": (
             bool(identifier) != bool(new_record.get("MultiValueAnswer"))
         ),
@@ -235,7 +261,7 @@ def look_up(propagation: Propagation, name: str, record_type: str) -> Answer | N
     Return None if no zone contains the name. A private zone works only in a VPC that has both DNS attributes
     enabled (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
     """
-    matching = [(apex, records) for apex, records in _zones(propagation) if f".{name}".endswith(f".{apex}")]
+    matching = [(apex, records) for apex, records in _zones(propagation) if _is_name_in_zone(name, apex)]
     if not matching:
         return None
     longest = max(len(apex) for apex, _ in matching)  # Only the most specific zone answers.

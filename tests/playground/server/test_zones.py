@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.aws.queries import build_change_batch
 from playground.host.waiting import wait_until
 from tests.playground.stack_client import StackClient
 from tests.support.stacks.dns_lookup import resolve_records
@@ -65,6 +66,22 @@ def test_a_record_that_route_53_refuses_fails_the_stack(
     assert cloud.create("records", created) == "ROLLBACK_COMPLETE"
     assert reason in cloud.playground.get_failure_reason("records")
     cloud.delete("records")
+
+
+def test_api_refuses_a_whole_batch_that_has_a_name_outside_the_zone(cloud: StackClient) -> None:
+    template = build_template(Zone=build_hosted_zone(cloud, "api.internal"))
+    assert cloud.create("outside", template) == "CREATE_COMPLETE"
+    route53, zone = cloud.playground.client("route53"), cloud.playground.get_physical_ids("outside")["Zone"]
+    records = [
+        {"Name": name, "Type": "A", "TTL": 10, "ResourceRecords": [{"Value": "10.0.0.1"}]}
+        for name in ("a.API.internal", "myapi.internal")
+    ]
+    message = r"RRSet with DNS name myapi\.internal\. is not permitted in zone api\.internal\."
+    with pytest.raises(route53.exceptions.InvalidChangeBatch, match=message):
+        route53.change_resource_record_sets(HostedZoneId=zone, ChangeBatch=build_change_batch(records, []))
+    remaining = route53.list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
+    assert {record["Type"] for record in remaining} == {"NS", "SOA"}
+    cloud.delete("outside")
 
 
 def test_route_53_refuses_concurrent_changes_to_a_zone(cloud: StackClient) -> None:
