@@ -5,6 +5,7 @@
     fault_playground.py  provides a playground whose functions and machines read control files
     world.py             drives one stack in that playground, and writes the control files that break it
     invariants.py        checks what must hold after every fault
+    names.py             checks that clients can find the cluster by its DNS names
     runner.py            runs the faults, two at a time
     report.py            prints the results and writes result.json
     inside/              is loaded into the function's process, to kill it and to break its calls to AWS

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from playground.faults.mailbox import ResponseMailbox
+from playground.faults.names import NameExemption
 from playground.faults.world import FaultWorld
 
 
@@ -13,7 +14,7 @@ from playground.faults.world import FaultWorld
 class Fault:
     """One fault scenario: how it is caused, and what must hold afterwards.
 
-    `invariants.py` checks what must hold after every fault.
+    `invariants.py` and `names.py` check what must hold after every fault.
 
     - ``cause`` describes the fault, and ``after`` describes the expected outcome.
     - ``size`` is the number of members before the fault.
@@ -26,6 +27,7 @@ class Fault:
     - ``tls`` is "off" for a cluster without TLS.
     - ``etcd`` is the etcd version of a new stack, if it differs from that of the run. No other fault
       reuses such a stack.
+    - ``name_exemption`` lists the checks of the DNS names that may fail until the follow-up resize.
     - ``skip`` returns why the fault cannot run on this host, or an empty string if it can.
     """
 
@@ -42,4 +44,5 @@ class Fault:
     alone: bool = False
     tls: str = "on"
     etcd: str = ""
+    name_exemption: NameExemption | None = None
     skip: Callable[[], str] = lambda: ""

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
 
-from etcd_resize.aws.queries import list_domain_records
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.dns import get_record_key, get_record_values
 from etcd_resize.model.membership import Member, compute_quorum_size
 from playground.faults.world import FaultWorld
 from playground.load.world import Record
@@ -62,23 +60,6 @@ def find_current_invariant_violations(world: FaultWorld) -> Iterator[str]:
             _has_machine(member, [machine]) for member in view.members
         ) and not is_failed_deletion_reported(world, machine.name):
             yield f"{machine.name} ({machine.instance}) has no member, and no event of the stack reports it"
-
-
-def find_dns_violations(world: FaultWorld) -> Iterator[str]:
-    """Yield a message unless the cluster's name leads to exactly the stack's voters."""
-    outputs = world.playground.get_outputs(world.stack)
-    records = list_domain_records(
-        world.playground.client("route53"), outputs["HostedZoneId"], outputs["Domain"]
-    )
-    published = {
-        address
-        for record in records
-        if get_record_key(record)[:2] == (outputs["Domain"], "A")
-        for address in get_record_values(record)
-    }
-    voters = [voter for voter in world.read_cluster_view().voters if _belongs_to_stack(world, voter)]
-    if published != (addresses := {host for voter in voters for host in voter.hosts}):
-        yield f"the cluster's name leads to {sorted(published)}, but the voters are {sorted(addresses)}"
 
 
 def _belongs_to_stack(world: FaultWorld, member: Member) -> bool:

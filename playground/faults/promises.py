@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from playground.faults import registry
+from playground.faults.fault import Fault
 from playground.host import tools
 
 PAGE_PATH = tools.ROOT / "docs/contributing/promises.md"
@@ -132,6 +133,18 @@ PROMISES = (
         ("Route 53 ",),
     ),
     Promise(
+        "If Route 53 refuses the names in a new domain, the creation or update rolls back before any member leaves.",
+        ("a domain is refused ",),
+    ),
+    Promise(
+        "If an upgrade or a change of the domain rolls back late, the remaining voters keep their names.",
+        ("a late rollback ",),
+    ),
+    Promise(
+        "An update does not publish the address of a removed member again.",
+        ("a setting changes after ",),
+    ),
+    Promise(
         "One update can grow the cluster from one member to seven. If one of the instances cannot install etcd,"
         " no member is added.",
         ("one to seven, ",),
@@ -178,8 +191,8 @@ def select_fault_names_for_promise(promise: Promise, names: Sequence[str]) -> li
 def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
     """Return the Markdown lines that report the fault scenarios' results in ``docs/contributing/promises.md``.
 
-    The section has a summary line for each etcd version, and a table with a row for each guarantee. It includes its
-    start and end markers.
+    The section has a summary line for each etcd version, and a table with a row for each guarantee. The exemptions
+    from the checks of the names follow. The section includes its start and end markers.
     """
     text = [BEGIN_MARKER, ""]
     text += [
@@ -195,7 +208,18 @@ def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
     for promise in PROMISES:
         figures = " | ".join(_format_promise_cell(promise, run["faults"]) for run in results)
         text.append(f"| {promise.sentence} | {figures} |")
-    return [*text, "", END_MARKER]
+    return [*text, *render_name_exemptions(registry.FAULTS), "", END_MARKER]
+
+
+def render_name_exemptions(faults: Sequence[Fault]) -> list[str]:
+    """Return the Markdown lines of a table of the faults that are exempt from a check of the DNS names."""
+    rows = [
+        f"| `{fault.name}` | {'; '.join(check.value for check in exemption.checks)} | {exemption.reason} |"
+        for fault in faults
+        if (exemption := fault.name_exemption)
+    ]
+    introduction = "These tests are exempt from a check of the names until their next resize:"
+    return ["", introduction, "", "| Test | Not checked | Reason |", "|---|---|---|", *rows] if rows else []
 
 
 def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import EtcdResizeError
 from playground.client.local import Playground
-from playground.faults import invariants
+from playground.faults import invariants, names
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.report import FaultResult
@@ -183,28 +183,32 @@ class FaultRunner:
         """Remove the injected faults, check the cluster's invariants, and check that another resize succeeds.
 
         Record failed checks in ``world.problems``. Stop the writer, and return the numbers of the acknowledged
-        writes that were lost. If the scenario deletes the stack, check only that the deletion has completed.
+        writes that were lost. If the scenario deletes the stack, check only that the deletion has completed and
+        has left no DNS records.
         """
         world.reset_control_files()
         if fault.ends_deleted:
             world.expect_stack_status("DELETE_COMPLETE")
+            world.problems += names.find_name_violations(world, fault.name_exemption)
             stream.stop()
             return []
-        self._wait_for_invariants(world)
+        self._wait_until_settled(world, lambda: invariants.find_current_invariant_violations(world))
+        self._wait_until_settled(world, lambda: names.find_name_violations(world, fault.name_exemption))
         world.problems += [
             problem
             for problem in invariants.find_past_invariant_violations(world)
             if not (fault.pauses and "unstarted" in problem)
         ]
         self._check_next_resize_and_terminate_leftovers(world, fault.next_size)
+        world.problems += (
+            f"after the next resize, {problem}" for problem in names.find_name_violations(world)
+        )
         return stream.stop_and_find_lost_writes()
 
-    def _wait_for_invariants(self, world: FaultWorld) -> None:
-        """Wait until the stack and its cluster are consistent, and record any problems left at the timeout."""
+    def _wait_until_settled(self, world: FaultWorld, find_problems: Callable[[], Iterable[str]]) -> None:
+        """Repeat a check until it finds no problems, and record any problems that are left at the timeout."""
         deadline = time.monotonic() + SETTLE_TIMEOUT_SECONDS
-        while (
-            problems := list(invariants.find_current_invariant_violations(world))
-        ) and time.monotonic() < deadline:
+        while (problems := list(find_problems())) and time.monotonic() < deadline:
             time.sleep(0.3)
         world.problems += problems
 

@@ -283,11 +283,11 @@ class FaultWorld(World):
     def run_etcdctl(self, *arguments: str, endpoint: str = "") -> str:
         """Run etcdctl against all endpoints, or only against ``endpoint``, and return its output.
 
-        Raise PlaygroundError if etcdctl fails.
+        etcdctl resolves names with the VPC's name server. Raise PlaygroundError if it fails.
         """
         etcdctl_path = tools.find_etcd().parent / "etcdctl"
         process = subprocess.run(
-            [str(etcdctl_path), *arguments],
+            [*self.playground.in_vpc_prefix, str(etcdctl_path), *arguments],
             env={
                 "PATH": os.defpath,
                 **self._write_certificates_and_build_etcdctl_env(),

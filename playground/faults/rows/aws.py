@@ -7,6 +7,7 @@ from typing import Any
 
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
+from playground.faults.names import find_name_violations
 from playground.faults.world import FaultWorld
 
 UNPROTECT_CALL = "DisableApiTermination.Value=false"
@@ -93,6 +94,7 @@ def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMai
         if pair["GroupId"] == group["GroupId"] and f" {world.stack}" in group["Description"]
     ]
     world.expect(peer_rules, "the security group no longer lets the members reach each other")
+    world.problems += find_name_violations(world)
     world.playground.unprotect_instances(*(machine.instance for machine in protected))
     world.try_delete()
     world.try_delete("FORCE_DELETE_STACK")

@@ -11,7 +11,6 @@ from __future__ import annotations
 from functools import partial
 
 from etcd_resize.errors import REPAIR_COMMAND
-from playground.faults import invariants
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import (
@@ -77,7 +76,6 @@ def kill_lambda_during_resize_and_check_outcome(
         if not retried:
             world.time_out_custom_resource_event()
     resize.expect_status_and_healthy_voters(world, UPDATE_COMPLETE if retried else UPDATE_ROLLBACK_COMPLETE)
-    world.problems += invariants.find_dns_violations(world)
 
 
 def check_lambda_killed_in_update_and_rollback(
@@ -122,7 +120,6 @@ def check_cancelled_resize_rolls_back(
         world.wait_for_healthy_voters(resize.initial_size + 1)
         return
     world.wait_for_healthy_voters(resize.initial_size)
-    world.problems += invariants.find_dns_violations(world)
     has_left = resize != GROW and point in POINTS_AFTER_REMOVAL
     world.expect(has_left or read_member_ids(world) == original_ids, "the member IDs have changed")
 

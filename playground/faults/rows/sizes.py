@@ -6,6 +6,7 @@ import threading
 
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
+from playground.faults.names import find_name_violations
 from playground.faults.world import FaultWorld
 
 MAX_CLUSTER_SIZE = 7
@@ -44,12 +45,14 @@ def check_two_stacks_join_and_leave_concurrently(world: FaultWorld, _: ResponseM
         world.expect(
             stack.status == "CREATE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.failure_reason}"
         )
+        world.problems += find_name_violations(stack)
     world.wait_for_healthy_voters(3)
     _run_concurrently(*(stack.try_delete for stack in joining))
     for stack in joining:
         world.expect(
             stack.status == "DELETE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.failure_reason}"
         )
+        world.problems += find_name_violations(stack)
     world.wait_for_healthy_voters(1)
 
 

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from playground.faults import promises
-from playground.faults.promises import PROMISES, render_results_section, select_fault_names_for_promise
+from playground.faults.names import NameCheck, NameExemption
+from playground.faults.promises import (
+    PROMISES,
+    render_name_exemptions,
+    render_results_section,
+    select_fault_names_for_promise,
+)
 from playground.faults.registry import FAULTS
 
 
@@ -32,6 +39,18 @@ def test_table_totals_are_the_sums_of_the_rows() -> None:
     assert (
         "etcd acknowledged 3,000 writes, of which 0 were lost. Another 2 writes returned an error." in table
     )
+
+
+def test_exemption_from_a_name_check_is_shown_with_its_reason() -> None:
+    exemption = NameExemption((NameCheck.CLIENT_WRITES,), "The quorum is lost.")
+    faults = [
+        replace(FAULTS[0], name="exempt", name_exemption=exemption),
+        replace(FAULTS[1], name_exemption=None),
+    ]
+    assert render_name_exemptions(faults)[-2:] == [
+        "|---|---|---|",
+        "| `exempt` | a new client can write | The quorum is lost. |",
+    ]
 
 
 def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
