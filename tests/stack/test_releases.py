@@ -268,23 +268,23 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     [
         pytest.param(archive, marks=pytest.mark.long)
         for archive in files.list_release_archives()
-        if "0.8.0" in archive.name
+        if files.get_archive_version(archive) in {"0.8.0", "0.9.0"}
     ],
     indirect=True,
     ids=files.get_archive_version,
 )
-def test_names_of_release_0_8_resolve_throughout_its_update_and_rollbacks_with_its_boundary(
+def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its_boundary(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """The function of release 0.8 handles the rollback, and would not publish a withdrawn address again."""
+    """The old release's function handles the rollback. That of 0.8 would not publish a withdrawn address again."""
     playground, world = release.playground, new_world(release.playground, "renamed")
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     shell = DocShell(world, tmp_path)
-    deploy_role = "aws cloudformation deploy --stack-name role-of-0-8 --capabilities CAPABILITY_NAMED_IAM"
+    deploy_role = "aws cloudformation deploy --stack-name role-of-release --capabilities CAPABILITY_NAMED_IAM"
     shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
     parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
-    parameters["PermissionsBoundary"] = playground.get_outputs("role-of-0-8")["PermissionsBoundary"]
+    parameters["PermissionsBoundary"] = playground.get_outputs("role-of-release")["PermissionsBoundary"]
     assert playground.deploy(world.stack, parameters, template=release.template).ok
     endpoints = playground.get_outputs(world.stack)["ClientEndpoints"]
     names = ("renamed.internal", "renamed-1.renamed.internal", "renamed-2.renamed.internal")
@@ -293,21 +293,25 @@ def test_names_of_release_0_8_resolve_throughout_its_update_and_rollbacks_with_i
         addresses = [machine.address for machine in world.machines]
         expected = [sorted(addresses), *([address] for address in addresses)]
         assert [resolve_records(playground, name) for name in names] == expected
+        for service in ("client", "server"):
+            records = resolve_records(playground, f"_etcd-{service}-ssl._tcp.{names[0]}", "SRV")
+            assert sorted(record.split()[-1].rstrip(".") for record in records) == [*names[1:]]
         assert playground.get_outputs(world.stack)["ClientEndpoints"] == endpoints
 
     with assert_names_always_resolve(playground, *names):
-        for changes in ({"ClusterSize": "1"}, {"Members": "green"}):
+        for changes in ({"ClusterSize": "2"}, {"ClusterSize": "1"}, {"Members": "green"}):
             with world.inject_fault("lose", "Update Custom::EtcdCluster"):
                 assert playground.deploy(world.stack, changes).status == "UPDATE_ROLLBACK_COMPLETE"
             assert_names_lead_to_the_machines()
         assert playground.deploy(world.stack, {"Replace1": "green"}).ok
         assert_names_lead_to_the_machines()
-        # The boundary denies GetChange, so the function waits a fixed time.
-        assert world.resize(2, Replace2="green").seconds > PROPAGATION_SECONDS
+        seconds = world.resize(2, Replace2="green").seconds
+        # The boundary of release 0.8 denies GetChange, so the function waits a fixed time.
+        assert release.number != "0.8.0" or seconds > PROPAGATION_SECONDS
         assert_names_lead_to_the_machines()
     assert playground.get_outputs(world.stack)["Warnings"] == "none"
     world.delete()
-    shell.run_commands(["aws cloudformation delete-stack --stack-name role-of-0-8"])
+    shell.run_commands(["aws cloudformation delete-stack --stack-name role-of-release"])
 
 
 def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:
