@@ -366,6 +366,10 @@ class FaultWorld(World):
         with contextlib.suppress(PlaygroundError):  # An injected fault may kill the function.
             self.playground.invoke_function(self.stack, "Provider", {"renew": True})
 
+    def run_health_check(self) -> None:
+        """Invoke the health function as the schedule does every minute. It retries a failed DNS publication."""
+        self.playground.invoke_function(self.stack, "Watch/ClusterHealth")
+
     # ---- Expectations ----
 
     def expect(self, condition: object, message: str) -> None:

@@ -176,6 +176,7 @@ def build_quorum_loss_scenario(*, recovers: bool) -> Callable[[FaultWorld, Respo
         if not recovers:
             world.restart(1, 2)
         world.wait_for_healthy_voters(2 if recovers else 3)
+        world.run_health_check()  # A rollback without a quorum leaves the DNS records to the health check.
 
     return run
 
@@ -205,6 +206,8 @@ def build_death_after_promotion_scenario(
         world.expect(protected, "the instance of a voter was not kept")
         for machine in protected:
             world.power_on(machine)
+        world.wait_for_healthy_voters(2)
+        world.run_health_check()  # A rollback without a quorum leaves the DNS records to the health check.
 
     return run
 
