@@ -2,6 +2,8 @@
 
 The programs in ``bench.client_programs`` keep running from one step to the next, as applications do. After a step,
 only a program that has lost its lease or its watch is restarted, so that the next step can measure both again.
+
+The history is compacted before each step, as it would be for an application that has been running for hours.
 """
 
 from __future__ import annotations
@@ -165,6 +167,7 @@ class Scenario:
         to_restart = self._clients
         for step in steps:
             self._restart_clients(to_restart)
+            self._compact_history()
             measurements = self._measure_step(step)
             yield from measurements
             to_restart = [
@@ -187,6 +190,12 @@ class Scenario:
         if any(client.library is LIBRARIES["java"] for client in clients):
             self._echo(f"waiting {SETTLE_SECONDS} s, until the new JVM has forgotten its first DNS lookup")
             time.sleep(SETTLE_SECONDS)
+
+    def _compact_history(self) -> None:
+        """Compact away the revision from which an idle watch would resume, which is the one after its last event."""
+        self._run_etcdctl("put", "/compaction", "first")
+        response = json.loads(self._run_etcdctl("put", "/compaction", "second", "--write-out=json"))
+        self._run_etcdctl("compaction", "--physical", str(response["header"]["revision"]))
 
     def _measure_step(self, step: str) -> list[Measurement]:
         """Run ``etcd-resize resize`` or ``etcd-resize replace``, and return each client's result."""
@@ -336,6 +345,7 @@ def _render_report(measurements: Sequence[Measurement], options: argparse.Namesp
         f"Measured on {time.strftime('%Y-%m-%d')} with etcd {etcd}, on {describe_host_hardware()}.",
         f"The figures are totals of {options.rounds} round{'s' * (options.rounds > 1)} of {INITIAL_SIZE} → {steps}.",
         f"Each change of DNS was pending for {options.pending_seconds} seconds.",
+        "The history was compacted before each step.",
         "",
         *render_table(measurements),
     ]

@@ -27,11 +27,12 @@ def test_invalid_option_is_refused(option: str, capsys: pytest.CaptureFixture[st
 @pytest.mark.long
 @pytest.mark.stack
 @pytest.mark.timeout(600)
-def test_replacement_ends_only_the_watch_that_its_library_does_not_resume(tmp_path: Path) -> None:
-    options = ["--rounds=1", "--steps=replace", "--pending-seconds=1", f"--directory={tmp_path}"]
+def test_compacted_watch_ends_only_when_its_member_leaves(tmp_path: Path) -> None:
+    """The first step changes nothing. Without the compaction, the Go client would resume its watch in the second."""
+    options = ["--rounds=1", "--steps", "3", "replace", "--pending-seconds=1", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "bench.client_libraries", *options, "--libraries", "go", "python-etcd3"]
     run = subprocess.run(command, cwd=tools.ROOT, capture_output=True, text=True, check=False)
     rows = [line.split(" | ") for line in run.stdout.splitlines() if line.startswith(("| Go", "| Python"))]
     lost_leases_and_ended_watches = [row[5:7] for row in rows]
-    assert lost_leases_and_ended_watches == [["0", "0"], ["0", "0"], ["0", "1"]], run.stdout + run.stderr
+    assert lost_leases_and_ended_watches == [["0", "1"]] * 3, run.stdout + run.stderr
     assert run.returncode == ("MISSED" in run.stdout)
