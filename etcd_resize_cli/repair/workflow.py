@@ -3,7 +3,7 @@
 1. Deleted resources come first, because everything else needs the functions.
 2. The stored state is next, because the functions refuse to act without it.
 3. The running cluster gets the repairs that need no stack update. If members have diverged, their data is saved
-   instead, and the run ends.
+   instead, and the run ends. If a split brain hides the quorum, only abandoned instances are stopped.
 4. A lost quorum is recovered.
 5. One stack update recreates deleted member stacks and replaces lost members. Both need a quorum.
 6. After a recovery, stage 3 runs again, for the members that were down and for the repairs that need a quorum.
@@ -37,7 +37,7 @@ from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters, is_spli
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation, list_stack_members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, isolation
+from etcd_resize_cli.repair import cluster_repair, fencing, isolation
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.recovery import Recovery
@@ -94,6 +94,10 @@ class RepairWorkflow:
             # What follows depends on the user's view of the saved data, so it needs another run.
             self._confirm_and_perform(isolations, isolation.describe_effect_on_clients(situation))
             return RepairOutcome(operations.observe_cluster(), has_acted=True)
+        if stops := self._plan_stops_that_may_end_split(situation):
+            self._confirm_and_perform(stops)
+            # The members can now be compared, so the next steps depend on a new diagnosis.
+            return RepairOutcome(operations.observe_cluster(), has_acted=True)
         if is_split_without_majority(situation):
             return RepairOutcome(situation, self._has_acted)
         confirmed_repairs = self._plan_cluster_repairs(situation)
@@ -148,10 +152,21 @@ class RepairWorkflow:
         if isolations := isolation.plan_isolation(operations, situation, self._give_up):
             yield from _describe_repairs(isolations, isolation.describe_effect_on_clients(situation))
             return
-        if is_split_without_majority(situation):
+        if stops := self._plan_stops_that_may_end_split(situation):
+            yield from _describe_repairs(stops)
+        elif is_split_without_majority(situation):
             yield "repair does not choose between the members' data. etcd-resize status prints the choices."
-            return
-        yield from self._describe_cluster_steps(situation)
+        else:
+            yield from self._describe_cluster_steps(situation)
+
+    def _plan_stops_that_may_end_split(self, situation: Situation) -> list[Repair]:
+        """Return the repair that stops abandoned instances, if members of different clusters hide the quorum.
+
+        This chooses no data, because the recovery that abandoned the instances has already made that choice.
+        """
+        if not is_split_without_majority(situation):
+            return []
+        return [*fencing.plan_stopping_abandoned_instances(self._operations.account, situation)]
 
     def _describe_cluster_steps(self, situation: Situation) -> Iterator[str]:
         """Yield the lines of ``--dry-run`` for the running cluster, its quorum, and a failed rollback."""

@@ -21,7 +21,9 @@ from etcd_resize.planning.recovery.fencing import (
 )
 from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud import instance_power
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.recovery import Recovery
@@ -291,3 +293,25 @@ def test_foreign_instances_at_the_addresses_of_voters_count_but_get_no_tag_and_n
             run_repair(world)
     assert "The stack never stops i-copy2" in run_repair(world, *abandon)
     assert (count_writes(world), tagged, world.state.recovery.unstopped_instances) == (2, [], ())
+
+
+def test_repair_stops_an_abandoned_instance_that_release_0_8_reports_as_a_split_brain(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Regression test: status said that repair stops the instance, and repair referred to status."""
+    operations, stopped = SimulatedOperations(create_stack(3)), list[str]()
+    problem = {"kind": "refused", "text": "the endpoints belong to different clusters: a to 1, b to 2"}
+    report = {
+        "state": "unavailable",
+        "unstopped": ["i-3"],
+        "findings": {"problems": [problem], "warnings": []},
+    }
+    split = Situation(parse_report(report), [MemberInstance("etcd-3", "10.0.0.4", "i-3", "running")])
+    healthy = operations.observe_cluster()
+    monkeypatch.setattr(operations, "observe_cluster", lambda: healthy if stopped else split)
+    monkeypatch.setattr(instance_power, "stop_instance", lambda _, instance, __: stopped.append(instance))
+    assert [*RepairWorkflow(operations).describe_next_steps()] == [
+        "- stop etcd-3 (i-3), which may still run the old cluster"
+    ]
+    assert RepairWorkflow(operations).run().is_complete
+    assert stopped == ["i-3"]
