@@ -32,7 +32,7 @@ CHECKED_KINDS = {
     "downgrade", "capacity", "out-of-memory", "open-files", "join", "deleted-files", "split",
 }  # fmt: skip
 """The kinds of problems that the checks describe in more detail than the health report does."""
-NOTICE_KINDS = {"automatic", "slow-fsync", "options", "changed"}
+NOTICE_KINDS = {"automatic", "slow-fsync", "options", "changed", "unknown"}
 """The kinds of warnings with which a cluster is still fine, unless they have a command."""
 
 

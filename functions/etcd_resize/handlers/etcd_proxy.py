@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain
-from typing import Any
+from typing import Any, TypeVar
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
@@ -56,6 +56,7 @@ from etcd_resize.planning.safety import (
 
 SnapshotUploader = Callable[..., str]
 """The type of ``SnapshotStore.upload_snapshot``, which returns a URI."""
+_T = TypeVar("_T")
 
 logger = logging.getLogger(__name__)
 
@@ -86,6 +87,16 @@ SLOW_READ_THRESHOLD_SECONDS = 0.05
 """After a read that took longer than this, a second read shows whether a volume is slow."""
 
 
+def _run_optional_probe(probe: Callable[..., _T], *arguments: object) -> _T | None:
+    """Return the result of a probe that only informs, or None if it fails for any reason, including a defect."""
+    try:
+        return probe(*arguments)
+    except Exception as error:  # noqa: BLE001 - its message may contain a secret
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        logger.warning("a probe has failed: %s in %s:%s", type(error).__name__, frame.name, frame.lineno)
+        return None
+
+
 def read_cluster_status_and_test_voters(
     etcd: EtcdClient, clock: Clock, cluster_id: int, key: str, value: str
 ) -> operations.ExaminationWithStatuses:
@@ -110,17 +121,19 @@ def read_cluster_status_and_test_voters(
             if member.health.problem != SPLIT_PROBLEM
             for url in member.client_urls[:1]
         ]
-        metrics = pool.submit(fetch_metrics_and_watch_suspect_links, etcd, clock, urls, view)
+        metrics = pool.submit(
+            _run_optional_probe, fetch_metrics_and_watch_suspect_links, etcd, clock, urls, view
+        )
         voter_tests = tuple(
             _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
         )
         permission_problem = _find_etcd_permission_problem(etcd) if view.has_quorum else ""
         store = key_values.EtcdKeyStore(etcd)
-        paused = (
-            patroni_keys.find_paused_clusters(store, delete_resumed=bool(key)) if view.has_quorum else None
-        )
+        find_paused = partial(patroni_keys.find_paused_clusters, store, delete_resumed=bool(key))
+        paused = _run_optional_probe(find_paused) if view.has_quorum else None
+        metrics_by_url = metrics.result() or {}
         return operations.ExaminationWithStatuses(
-            view, voter_tests, permission_problem, tuple(metrics.result().values()), paused_patroni=paused
+            view, voter_tests, permission_problem, tuple(metrics_by_url.values()), paused_patroni=paused
         )
 
 
@@ -180,8 +193,11 @@ def _probe_voter_write_certificate_and_v2_api(
         # The member is healthy. Either the database is full, which etcd's alarm reports, or the permission for the
         # key is missing.
         pass
-    serves_v2 = v2_api.is_supported_by(member.health.version) and etcd.is_serving_v2_api(member)
-    return VoterCheck(member.id, seconds, problem, etcd.fetch_certificate_expiry(member), serves_v2)
+    serves_v2 = v2_api.is_supported_by(member.health.version) and _run_optional_probe(
+        etcd.is_serving_v2_api, member
+    )
+    expiry = _run_optional_probe(etcd.fetch_certificate_expiry, member)
+    return VoterCheck(member.id, seconds, problem, expiry, serves_v2)
 
 
 SLOW_STATUS_SECONDS = 0.5
@@ -370,7 +386,7 @@ class _Invocation:
         """Return the status with a CPU sample. Only an agent that has just reported a running etcd is asked."""
         if status.etcd_uptime_seconds is None:
             return status
-        return replace(status, cpu=self.agents.sample_cpu(identity))
+        return replace(status, cpu=_run_optional_probe(self.agents.sample_cpu, identity))
 
     def probe_ports(self, request: operations.ProbePorts) -> PortProbes:
         """Probe the members' ports with the credentials and the user of the event."""

@@ -24,7 +24,7 @@ from etcd_resize.certificates.authority import read_function_certificate_expiry
 from etcd_resize.engine import new_members
 from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Missing, Problem, Refused
+from etcd_resize.errors import Missing, Problem, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
@@ -32,7 +32,7 @@ from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_m
 from etcd_resize.maintenance.observation import add_comparison_and_history, add_live_data, observe_members
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
-from etcd_resize.maintenance.report.results import HealthCheck, Observations
+from etcd_resize.maintenance.report.results import HealthCheck, Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
 from etcd_resize.model.client_registry import ClientRegistry
@@ -60,35 +60,31 @@ def check_cluster_health(
     ``on_demand``, the test write is made, but the history is left to the scheduled checks.
     ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
-    Raises Refused if the bucket cannot be read, and Unreached if the proxy function does not respond. A cluster
-    that does not respond is not an error, and is described in the report.
+    Raises Refused if the stored state cannot be read, and Unreached if the proxy function does not respond. A
+    cluster that does not respond is not an error, and is described in the report.
     """
     services, cluster, state = stack.services, stack.cluster, stack.reload()
     if not state.reconciled_member_lists:
         return None
-    snapshot = services.snapshots.find_newest_snapshot(cluster)
     observed = Observations(
         cluster,
         services.clock.time(),
         state,
-        size=_read_cluster_size_parameter(stack),
-        snapshot_at=snapshot[0] if snapshot else None,
-        snapshot=snapshot[1] if snapshot else "",
         max_snapshot_age=max_snapshot_age,
-        last_check=None if max_check_age is None else _read_last_snapshot_check(stack),
         max_check_age=max_check_age,
         check_memory_mb=check_memory_mb,
-        certificate_expiry=read_function_certificate_expiry(services.key_store, cluster),
         quota=stack.settings.quota,
-        dns_problem=services.state_store.read_publication(stack.prefix).problem if state.dns_names else "",
     )
+    for topic, add_topic in _OPTIONAL_READS.items():
+        try:
+            observed = add_topic(stack, observed)
+        except Missing:  # The stored state is incomplete, which only a repair can change.
+            raise
+        except (Refused, Retryable) as error:
+            observed = observed.with_unknown(topic, error.problem.text)
     if tls := stack.settings.tls_settings:
         observed = replace(
             observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
-        )
-    if bucket := stack.settings.copy_bucket:
-        observed = replace(
-            observed, copy_status=services.state_store.read_offsite_copy_status(stack.prefix, bucket)
         )
     observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
     if on_demand:
@@ -123,35 +119,78 @@ def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
     return create if stack.settings.tls_settings else ""
 
 
-def _read_cluster_size_parameter(stack: Stack) -> int:
-    """Return the stack parameter ClusterSize, or 0 if the stack is unreadable, is changing or has failed.
+def _add_cluster_size_parameter(stack: Stack, observed: Observations) -> Observations:
+    """Add the stack parameter ClusterSize, unless the stack is changing or has failed.
 
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
     """
-    try:
-        deployed = stack.services.stacks.describe(stack.name)
-    except Refused:
-        return 0
-    return int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
+    deployed = stack.services.stacks.describe(stack.name)
+    size = int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
+    return replace(observed, size=size)
 
 
-def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
-    """Read the result of the last check of a snapshot from S3, or return None if there was none.
+def _add_newest_snapshot(stack: Stack, observed: Observations) -> Observations:
+    """Add the time and the URI of the newest snapshot, if there is one."""
+    snapshot = stack.services.snapshots.find_newest_snapshot(stack.cluster)
+    return replace(observed, snapshot_at=snapshot[0], snapshot=snapshot[1]) if snapshot else observed
+
+
+def _add_last_snapshot_check(stack: Stack, observed: Observations) -> Observations:
+    """Add the result of the last check of a snapshot, if snapshots are checked.
 
     A deleted result may have been a failure, so it is treated as a check that is too old.
     """
+    if observed.max_check_age is None:
+        return observed
     try:
-        return stack.services.state_store.read_snapshot_check_result(stack.prefix)
+        return replace(
+            observed, last_check=stack.services.state_store.read_snapshot_check_result(stack.prefix)
+        )
     except Missing:
-        return SnapshotCheckResult(0.0, "")
+        return replace(observed, last_check=SnapshotCheckResult(0.0, ""))
+
+
+def _add_offsite_copy_status(stack: Stack, observed: Observations) -> Observations:
+    """Add the status of the newest copy of a snapshot, if the stack makes copies."""
+    if not (bucket := stack.settings.copy_bucket):
+        return observed
+    return replace(
+        observed, copy_status=stack.services.state_store.read_offsite_copy_status(stack.prefix, bucket)
+    )
+
+
+def _add_function_certificate_expiry(stack: Stack, observed: Observations) -> Observations:
+    """Add the expiry of the certificate that the functions present to the members."""
+    expiry = read_function_certificate_expiry(stack.services.key_store, stack.cluster)
+    return replace(observed, certificate_expiry=expiry)
+
+
+def _add_dns_problem(stack: Stack, observed: Observations) -> Observations:
+    """Add the reason why the last publication of the DNS records has failed, if the stack has any."""
+    if not observed.state.dns_names:
+        return observed
+    return replace(observed, dns_problem=stack.services.state_store.read_publication(stack.prefix).problem)
+
+
+_OPTIONAL_READS = {
+    Topic.SIZE: _add_cluster_size_parameter,
+    Topic.SNAPSHOT: _add_newest_snapshot,
+    Topic.SNAPSHOT_CHECK: _add_last_snapshot_check,
+    Topic.SNAPSHOT_COPY: _add_offsite_copy_status,
+    Topic.FUNCTION_CERTIFICATE: _add_function_certificate_expiry,
+    Topic.DNS: _add_dns_problem,
+}
+"""The reads that only inform. If one fails, the report says that its topic is unknown."""
 
 
 def _read_client_registry_or_problem(stack: Stack) -> ClientRegistry | Problem:
-    """Read the registry of client certificates from S3, or return a ``Problem`` if the registry was deleted."""
+    """Read the registry of client certificates from S3, or return a ``Problem`` if it is deleted or unreadable."""
     try:
         return stack.services.state_store.read_client_certificate_registry(stack.prefix)
     except Missing as reason:
         return reason.problem
+    except (Refused, Retryable) as error:
+        return Problem("unknown", f"the state of the client certificates is unknown ({error.problem.text})")
 
 
 def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
@@ -181,7 +220,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the cluster's health, start any automatic member replacement, and return the health report.
 
     The report is also logged, and its metrics are sent to CloudWatch. The event ``{"action": "look"}`` only returns
-    the report. Raises Refused if the bucket cannot be read.
+    the report. Raises Refused if the stored state cannot be read.
     """
     read_only = isinstance(event, Mapping) and event.get("action") == ReadHealthReport.wire_name
     stack = Stack(create_services(), os.environ["STATE_PREFIX"])

@@ -13,7 +13,7 @@ from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
 from etcd_resize.gate import Gate, LockHeld
-from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
+from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
@@ -49,8 +49,9 @@ def _run_automatic_action_if_safe(
 ) -> AutomationStatus:
     """Run an automatic repair or replacement of members if that is safe now, and return its status.
 
-    The action ``act`` is skipped if a recovery is unfinished or no member responds. If AWS refuses a call, the
-    error is returned in the status and is not raised. ``alarm`` says whether such an error fires an alarm.
+    The action ``act`` is skipped if a recovery is unfinished, if no member responds, or if it is unknown whether
+    there is a recent snapshot. If AWS refuses a call, the error is returned in the status and is not raised.
+    ``alarm`` says whether such an error fires an alarm.
     """
     if report.observed.state.recovery.unfinished:
         return AutomationStatus(
@@ -58,6 +59,9 @@ def _run_automatic_action_if_safe(
         )
     if report.view is None:
         return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))
+    if Topic.SNAPSHOT in report.observed.unknown:
+        reason = f"{Topic.SNAPSHOT} is unknown, so nothing is done automatically"
+        return AutomationStatus(Wait("snapshot", reason), alarm=alarm)
     try:
         return act(report.view)
     except Refused as error:

@@ -11,7 +11,7 @@ from etcd_resize.engine.comparison import compare_and_confirm
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.maintenance.report.results import Observations
+from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput
@@ -109,7 +109,7 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
 def add_live_data(stack: Stack, observed: Observations) -> Observations:
     """Return a copy of the observations with the size of the current keys, if a database is nearly full.
 
-    The report does not depend on the measurement, so an error is only logged.
+    The report does not depend on the measurement, so an error only makes it unknown.
     """
     view, quota = observed.view, min(observed.state.quotas.values(), default=observed.quota)
     if not (view and view.has_quorum) or all(
@@ -119,8 +119,7 @@ def add_live_data(stack: Stack, observed: Observations) -> Observations:
     try:
         live_data = stack.connect(observed.state).measure_live_data()
     except EtcdResizeError as error:
-        logger.warning("cannot measure the current keys: %s", error)
-        return observed
+        return observed.with_unknown(Topic.LIVE_DATA, error.problem.text)
     revisions = next((metrics.retained_revisions for metrics in observed.metrics.values()), None)
     return replace(observed, live_data=replace(live_data, revisions=revisions))
 
@@ -140,7 +139,7 @@ def add_comparison_and_history(stack: Stack, observed: Observations, *, store: b
         previous = state_store.read_health_history(stack.prefix)
     except Refused as error:
         logger.warning("the history of the health checks starts again: %s", error)
-        previous = HealthHistory()
+        previous, observed = HealthHistory(), observed.with_unknown(Topic.HISTORY, error.problem.text)
     links = observed.links if observed.view else None
     build_history = partial(
         update_history, previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()

@@ -359,8 +359,8 @@ class VoterCheck:
     """The reason why the write got no response."""
     certificate_expiry: float | None = None
     """The expiry of the voter's certificate in seconds since the epoch, or None without TLS."""
-    serves_v2: bool = False
-    """Whether the voter serves the v2 API."""
+    serves_v2: bool | None = False
+    """Whether the voter serves the v2 API, or None if the probe has failed."""
 
 
 @json_keys(voter_checks="tried", permission_error="forbidden")
@@ -379,7 +379,11 @@ class ClusterExamination:
 
     @property
     def v2_member_names(self) -> list[str]:
-        """Return the names of the members that serve the v2 API."""
+        """Return the names of the members that serve the v2 API. Raises Retryable if a probe has failed."""
+        if any(check.serves_v2 is None for check in self.voter_checks):
+            raise Retryable(
+                "it is unknown whether the members serve the v2 API", "see etcd-resize logs inside"
+            )
         member_ids = {check.member_id for check in self.voter_checks if check.serves_v2}
         return [member.name for member in self.view.members if member.id in member_ids]
 

@@ -7,10 +7,12 @@ from dataclasses import dataclass
 
 from etcd_resize.maintenance.report.results import (
     HealthCheck,
+    Topic,
     get_days_until_function_certificate_expires,
 )
 from etcd_resize.maintenance.report.warnings import (
     CERTIFICATE_WARNING_DAYS,
+    OVERDUE_AGE_RATIO,
     compute_offsite_copy_age_ratio,
     find_snapshot_check_problem,
 )
@@ -110,18 +112,25 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
         yield Metric("CertificateDays", "Count", min(days))
     if (age := observed.get_age(observed.snapshot_at)) is not None:
         yield Metric("SnapshotAgeSeconds", "Seconds", age)
-    if age_ratios := [
-        value
-        for value in (report.snapshot_age_ratio, compute_offsite_copy_age_ratio(observed))
-        if value is not None
-    ]:
+    age_ratios = [
+        ratio
+        for ratio in (report.snapshot_age_ratio, compute_offsite_copy_age_ratio(observed))
+        if ratio is not None
+    ]
+    if observed.unknown.keys() & {Topic.SNAPSHOT, Topic.SNAPSHOT_COPY}:
+        age_ratios.append(
+            OVERDUE_AGE_RATIO
+        )  # A missing value would silence the alarm for as long as the read fails.
+    if age_ratios:
         yield Metric("SnapshotAgeUsed", "Percent", max(age_ratios) * 100)
     if observed.copy_age is not None:
         yield Metric("CopyAgeSeconds", "Seconds", observed.copy_age)
-    yield Metric("SnapshotUnchecked", "Count", float(bool(find_snapshot_check_problem(observed))))
+    is_unchecked = Topic.SNAPSHOT_CHECK in observed.unknown or find_snapshot_check_problem(observed)
+    yield Metric("SnapshotUnchecked", "Count", float(bool(is_unchecked)))
     yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))
     yield Metric("RefreshFailed", "Count", float(bool(report.refreshing and report.refreshing.alarm)))
-    yield Metric("DnsFailed", "Count", float(bool(observed.dns_problem)))
+    if Topic.DNS not in observed.unknown:
+        yield Metric("DnsFailed", "Count", float(bool(observed.dns_problem)))
 
 
 def _build_member_metrics(member: ReportedMember) -> Iterator[Metric]:

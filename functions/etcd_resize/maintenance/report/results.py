@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.client_registry import ClientRegistry
@@ -28,6 +29,19 @@ from etcd_resize.planning.health.comparison import Comparison
 from etcd_resize.planning.health.evidence import MemberEvidence
 
 DAY_SECONDS = 86400.0
+
+
+class Topic(StrEnum):
+    """A part of the health report without which the rest is still valid. Its value is the subject of a sentence."""
+
+    SIZE = "the stack's ClusterSize"
+    SNAPSHOT = "the age of the newest snapshot"
+    SNAPSHOT_CHECK = "the result of the last snapshot check"
+    SNAPSHOT_COPY = "the age of the newest copy of a snapshot"
+    FUNCTION_CERTIFICATE = "the expiry of the function's certificate"
+    DNS = "the result of the last change of the DNS records"
+    LIVE_DATA = "the size of the current keys"
+    HISTORY = "the history of the health checks"
 
 
 @dataclass(frozen=True)
@@ -101,6 +115,12 @@ class Observations:
     size: int = 0
     """The value of ClusterSize. It is 0 during an update or if it is unknown, and then the last reconciled list of
     members counts."""
+    unknown: Mapping[Topic, str] = field(default_factory=dict)
+    """Why each of these topics could not be read. Their fields have the default values, which then mean nothing."""
+
+    def with_unknown(self, topic: Topic, reason: str) -> Observations:
+        """Return a copy that records why a topic could not be read."""
+        return replace(self, unknown={**self.unknown, topic: reason})
 
     def get_age(self, since: float | None) -> float | None:
         """Return the seconds that have passed since a time, or None if ``since`` is None."""

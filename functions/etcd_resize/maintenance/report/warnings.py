@@ -10,6 +10,7 @@ from etcd_resize.etcd.tuning import is_quota_larger_than_memory
 from etcd_resize.maintenance.report.results import (
     DAY_SECONDS,
     Observations,
+    Topic,
     find_managed_member,
     get_days_until_function_certificate_expires,
 )
@@ -43,6 +44,9 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
     if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from (
+        Problem("unknown", f"{topic} is unknown ({reason})") for topic, reason in observed.unknown.items()
+    )
     yield from _find_dns_warnings(observed)
     yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)
@@ -139,7 +143,9 @@ def compute_max_snapshot_age(rate: str, hours: int) -> float | None:
 
 
 def compute_snapshot_age_ratio(observed: Observations) -> float | None:
-    """Return the age of the newest snapshot divided by its maximum age, or None if there is no maximum."""
+    """Return the age of the newest snapshot divided by its maximum age, or None if either is absent or unknown."""
+    if Topic.SNAPSHOT in observed.unknown:
+        return None
     since = observed.snapshot_at
     if since is None:
         since = observed.state.lock.started_at  # A new cluster has no snapshot yet.
@@ -180,7 +186,7 @@ def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
 def find_snapshot_check_problem(observed: Observations) -> str:
     """Return a message if the daily check of a snapshot has failed or is overdue, or an empty string."""
     last_check, max_age = observed.last_check, observed.max_check_age
-    if max_age is None:
+    if max_age is None or Topic.SNAPSHOT_CHECK in observed.unknown:
         return ""
     if last_check and last_check.problem:
         return f"the check of {last_check.snapshot} failed: {last_check.problem}"

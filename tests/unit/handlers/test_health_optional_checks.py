@@ -1,0 +1,128 @@
+"""Let each call of a health check fail in turn, and expect the rest of the report unless the call is required."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.handlers import health
+from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.dns import MemberNames
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.failure_scenarios import MonitoredStack
+
+REASON = "AWS gave no answer"
+REQUIRED_CALLS = {"read_state", "read_settings", "read_pki_object"}
+"""The calls without which the function knows neither the members nor how to reach them."""
+
+
+@dataclass
+class FailingCalls:
+    """A fault injector that records the calls to the services that it wraps, and makes one method fail."""
+
+    failing: str = ""
+    called: set[str] = field(default_factory=set)
+
+    def wrap(self, service: object) -> Any:
+        injector = self
+
+        class Proxy:
+            def __getattr__(self, name: str) -> Any:
+                injector.called.add(name)
+                return (
+                    raise_error(Refused(REASON, "")) if name == injector.failing else getattr(service, name)
+                )
+
+        return Proxy()
+
+
+def raise_error(error: Exception) -> Callable[..., None]:
+    def fail(*_: object, **__: object) -> None:
+        raise error
+
+    return fail
+
+
+@pytest.fixture
+def world() -> MonitoredStack:
+    settings = {"Tls": "on", "SnapshotCopyBucket": "copies"}
+    return MonitoredStack(settings=settings)
+
+
+def test_only_the_required_calls_to_aws_can_fail_the_report(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    environment = {
+        "STATE_PREFIX": STATE_PREFIX,
+        "SNAPSHOT_RATE": "rate(1 hour)",
+        "SNAPSHOT_MAX_AGE_HOURS": "0",
+    }
+    environment |= {"METRICS": "all", "SNAPSHOT_CHECK": "on", "HEAL_AFTER_MINUTES": "10"}
+    for name, value in (environment | {"REFRESH_DAYS": "30", "REFRESH_HOUR": "Tue 03:00"}).items():
+        monkeypatch.setenv(name, value)
+    world.change_state(dns_names=(MemberNames("Z1", "etcd.internal", "etcd-1", "blue", "10.0.0.2"),))
+    injector, services = FailingCalls(), world.create_services()
+    names = ("state_store", "snapshots", "key_store", "instances", "images", "stacks")
+    wrapped = {name: injector.wrap(getattr(services, name)) for name in names}
+    monkeypatch.setattr(health, "create_services", lambda: replace(services, **wrapped))
+    context = SimpleNamespace(aws_request_id="r-1")
+    complete = health.handler({}, context)
+    assert injector.called >= {"read_publication", "read_offsite_copy_status", "find_newest_snapshot"}
+
+    for method in sorted(injector.called - REQUIRED_CALLS):
+        injector.failing = method
+        report = health.handler({}, context)
+        assert (report["state"], len(report["members"])) == ("healthy", 3), method
+        new_warnings = {*report["warnings"]} - {*complete["warnings"]}
+        assert all(REASON in warning for warning in new_warnings), "nothing follows from an unknown value"
+        assert new_warnings or method.startswith("write_"), method
+
+
+@pytest.mark.parametrize(
+    ("probe", "is_unknown"),
+    [
+        ("is_serving_v2_api", lambda report: report["members"][0]["serves_v2"] is None),
+        ("fetch_metrics", lambda report: not report["links"]["broken"]),
+        ("call_kv_service", lambda report: report["paused_patroni"] is None),
+    ],
+)
+def test_no_probe_can_fail_the_report(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch, probe: str, is_unknown: Callable[[Any], bool]
+) -> None:
+    """Regression test: in a Python without ``os.memfd_create``, the report said that no member answers."""
+    monkeypatch.setattr("etcd_resize.planning.v2_api.is_supported_by", lambda _: True)
+    monkeypatch.setattr(FakeGateway, probe, raise_error(AttributeError("memfd_create")))
+    report = serialize_report(world.build_health_report())
+    assert (report["state"], len(report["members"])) == ("healthy", 3)
+    assert is_unknown(report)
+
+
+def test_a_failed_probe_does_not_tell_an_upgrade_that_the_v2_api_is_unused(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcd_resize.planning.v2_api.is_supported_by", lambda _: True)
+    monkeypatch.setattr(FakeGateway, "is_serving_v2_api", raise_error(AttributeError("memfd_create")))
+    stack = world.stack()
+    examination = stack.connect(stack.state).examine(stack.state.cluster_id, "", "")
+    with pytest.raises(Retryable, match="it is unknown whether the members serve the v2 API"):
+        _ = examination.v2_member_names
+
+
+def test_unknown_snapshots_still_stop_the_healing_and_fire_an_alarm(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(world.bucket, "find_newest_snapshot", raise_error(Refused(REASON, "")))
+    world.kill(3)
+    world.instances.terminated.add(world.stack().state.members[2].instance)
+    for _ in range(5):
+        world.clock.now += 600
+        healing = heal_dead_member(world.stack(), world.build_health_report(3600), 600)
+    assert (world.stacks.updates, healing.alarm) == ([], True)
+    assert world.collect_cluster_metrics(3600)["SnapshotAgeUsed"] > 100
