@@ -298,11 +298,16 @@ def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its
             assert sorted(record.split()[-1].rstrip(".") for record in records) == [*names[1:]]
         assert playground.get_outputs(world.stack)["ClientEndpoints"] == endpoints
 
+    for changes in ({"ClusterSize": "2"}, {"ClusterSize": "1"}, {"Members": "green"}):
+        # Since release 0.9, a shrink withdraws the leaving member's own name, and the rollback publishes it again.
+        withdraws_name = changes == {"ClusterSize": "1"} and release.number != "0.8.0"
+        with (
+            assert_names_always_resolve(playground, *(names[:-1] if withdraws_name else names)),
+            world.inject_fault("lose", "Update Custom::EtcdCluster"),
+        ):
+            assert playground.deploy(world.stack, changes).status == "UPDATE_ROLLBACK_COMPLETE"
+        assert_names_lead_to_the_machines()
     with assert_names_always_resolve(playground, *names):
-        for changes in ({"ClusterSize": "2"}, {"ClusterSize": "1"}, {"Members": "green"}):
-            with world.inject_fault("lose", "Update Custom::EtcdCluster"):
-                assert playground.deploy(world.stack, changes).status == "UPDATE_ROLLBACK_COMPLETE"
-            assert_names_lead_to_the_machines()
         assert playground.deploy(world.stack, {"Replace1": "green"}).ok
         assert_names_lead_to_the_machines()
         seconds = world.resize(2, Replace2="green").seconds
