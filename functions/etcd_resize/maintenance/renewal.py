@@ -8,7 +8,7 @@ Renewal does not use etcd's API, so it works without a quorum, and for a member 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
@@ -30,6 +30,9 @@ from etcd_resize.planning.rules import Progress
 
 CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
+
+UNKNOWN_DOMAIN = "?"
+"""The stored domain of a member while it is unknown which certificate it has installed."""
 
 logger = logging.getLogger(__name__)
 
@@ -400,13 +403,20 @@ def add_dns_names_to_certificates(stack: Stack) -> bool:
     certificates = _renew_certificates_if_due(
         authority, _fetch_current_certificates(stack.services, outdated)
     )
+    # A member may install its certificate although the response is lost. A rollback must then check it again.
+    _record_certificate_domain(stack, certificates, UNKNOWN_DOMAIN)
     updated = _send_certificates_and_crl(stack, authority.build_crl(), certificates) if certificates else []
+    _record_certificate_domain(stack, updated, domain)
+    return len(updated) == len(outdated)
+
+
+def _record_certificate_domain(stack: Stack, identities: Collection[Identity], domain: str) -> None:
+    """Store the domain whose names are in the certificates of these members."""
     members = tuple(
         replace(managed, settings=tuple({**managed.launch_settings, "Domain": domain}.items()))
-        if managed.identity in updated
+        if managed.identity in identities
         else managed
-        for managed in state.members
+        for managed in stack.state.members
     )
-    if updated:
-        stack.lock.write_state(replace(state, members=members))
-    return len(updated) == len(outdated)
+    if identities:
+        stack.lock.write_state(replace(stack.state, members=members))

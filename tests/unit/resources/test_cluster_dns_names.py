@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from etcd_resize.errors import InvalidRequest
+from etcd_resize.errors import InvalidRequest, Unanswered
+from etcd_resize.etcd.proxy_client import ProxyClient
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stack import FakeStack
 
@@ -95,3 +96,25 @@ def test_invalid_dns_name_is_refused(domain: str) -> None:
 def test_hosted_zone_without_domain_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="HostedZoneId needs a Domain: set Domain to a name"):
         FakeStack(settings={"HostedZoneId": "Z0123456789ABC"})
+
+
+def test_rollback_restores_a_certificate_whose_delivery_was_not_confirmed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_tls_stack(Domain=DOMAIN)
+    world.resize(2)
+    settings, send_command = dict(world.settings), ProxyClient.send_command
+
+    def send_and_lose_response(*arguments: object) -> None:
+        send_command(*arguments)
+        raise Unanswered("no answer in time")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ProxyClient, "send_command", send_and_lose_response)
+        world.resize(2, Domain="other.internal")
+    world.roll_back_settings(settings)
+    world.roll_back_cluster(world.member_entries)
+    for machine in world.machines.values():
+        signed = x509.load_pem_x509_certificate(machine.certificate.encode())
+        names = signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        assert DOMAIN in names.get_values_for_type(x509.DNSName)
