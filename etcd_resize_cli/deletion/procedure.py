@@ -16,11 +16,11 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
 from etcd_resize_cli.deletion import last_snapshot, leftover_records
-from etcd_resize_cli.deployment import failure_report, hcl, release_template, service_roles
+from etcd_resize_cli.deployment import failure_report, hcl, release_template, replacement, service_roles
 from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import member_stacks, snapshot_copies
+from etcd_resize_cli.repair import cluster_repair, member_stacks, snapshot_copies
 
 PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
     *networks.VPC_SPECIFIC_PARAMETERS,
@@ -98,13 +98,24 @@ def _delete_stack(account: Account, stack: Stack, console: Console, *, force: bo
         return is_complete
 
     deleted = try_delete() or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
+    remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
+    if remaining and (force or _has_stack_accepted_deletion(account, stack)):
+        # CloudFormation forgets an instance that it could not delete after a rollback.
+        with console.status(f"terminating {', '.join(remaining)}, which CloudFormation has left running"):
+            cluster_repair.delete_orphaned_instances_and_their_stacks(account, stack, remaining)
+        leftover_records.delete_leftover_records(account, stack, console)
+        deleted = try_delete()
     if not deleted and force:
-        if remaining := members.list_owned_instance_ids(account, stack):
-            raise CommandError(f"the instances {', '.join(remaining)} still run: run this again in a minute")
         member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         deleted = try_delete("FORCE_DELETE_STACK")
     if not deleted:
         raise CommandError(failure_report.explain_last_failure(account, stack.id))
+
+
+def _has_stack_accepted_deletion(account: Account, stack: Stack) -> bool:
+    """Return whether the provider function has agreed to the deletion, and so has taken the last snapshot."""
+    state = replacement.try_read_state(account, stack)
+    return bool(state and state.deleting and state.stack_id == stack.id)
 
 
 def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) -> None:

@@ -70,7 +70,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         ids = [instance.id for instance in orphaned]
         yield Repair(
             f"delete the instances that a rollback has left without a member: {names}",
-            partial(_delete_orphaned_instances_and_their_stacks, account, stack, ids),
+            partial(delete_orphaned_instances_and_their_stacks, account, stack, ids),
         )
     if situation.report.list_affected_members("revocation"):
         yield Repair(
@@ -174,7 +174,7 @@ def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, con
         watcher.wait_for_completion()
 
 
-def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
+def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
     """Terminate orphaned instances, and then delete their stacks and network interfaces.
 
     The instances must go first, because a stack cannot delete a network interface that is in use.

@@ -302,6 +302,12 @@ class FaultWorld(World):
             raise PlaygroundError(f"etcdctl {' '.join(arguments)}: {process.stderr.strip()[-300:]}")
         return process.stdout
 
+    def finish_failed_deletion(self) -> None:
+        """Run the command that docs/incidents/failed-deletion.md gives. Raise PlaygroundError if it fails."""
+        settings = f"XDG_CONFIG_HOME={self.playground.directory}"
+        command = ("etcd-resize", "--stack", self.stack, "delete", "--without-snapshot", "--yes")
+        self.playground.run_command("env", settings, *command, timeout=300)
+
     def create_ssl_context(self) -> ssl.SSLContext | None:
         """Return an SSL context for HTTPS requests to a member, or None if the cluster does not use TLS."""
         environment = self._write_certificates_and_build_etcdctl_env()

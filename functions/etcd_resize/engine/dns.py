@@ -23,6 +23,7 @@ from etcd_resize.engine.rollback import ask_whether_stack_rolls_back
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
 from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key
+from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, PublishAddresses, Refuse, Wait, WithdrawAddresses
 from etcd_resize.planning import dns
@@ -195,16 +196,31 @@ class DnsPublisher:
             self._stack.lock.write_state(replace(state, dns_names=names))
 
     def release(self) -> None:
-        """Delete all records once nothing can refuse the stack's deletion, including those that no resource owns.
+        """Let the members' stacks delete their records, once nothing can refuse the deletion of the whole stack.
 
-        The names are forgotten even after a failure, so that each member's stack tries again for its own records.
+        A member that a rollback has left behind has no such stack. Its records are deleted here, unless its instance
+        still exists. That instance makes the deletion fail, and ``etcd-resize delete`` then removes both.
         """
         state, tls = self._stack.state, self._stack.settings.tls_settings is not None
         if not state.dns_names:
             return
+        self._stack.lock.write_state(replace(state, dns_names_released=True))
+        listed = dict(self._request.raw_properties).get("Members", ())
+
+        def delete_records_of_departed_members() -> None:
+            remaining = {
+                managed.identity.address
+                for managed in state.members
+                if str(managed.desired) in listed
+                or self._stack.services.instances.get_state_and_scheduled_stop(managed.instance).state
+                != TERMINATED
+            }
+            departed = [member for member in state.dns_names if member.address not in remaining]
+            delete_member_records(self._zone, departed, tls=tls)
+
         try:
             call_with_retries(
-                lambda: delete_member_records(self._zone, state.dns_names, tls=tls),
+                delete_records_of_departed_members,
                 (Refused,),
                 RETRY_TIMEOUT_SECONDS,
                 POLL_INTERVAL_SECONDS,
@@ -212,7 +228,6 @@ class DnsPublisher:
             )
         except Refused as reason:
             logger.warning("%s", reason.full_message)
-        self._stack.lock.write_state(replace(state, dns_names=(), abandoned_dns_names=state.dns_names))
 
     def _reconcile_records(
         self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False, is_guess: bool = False

@@ -341,6 +341,8 @@ class State:
     abandoned_dns_names: tuple[MemberNames, ...] = ()
     """The entries that ``dns_names`` had before the domain or the hosted zone last changed. CloudFormation's cleanup
     deletes their records."""
+    dns_names_released: bool = False
+    """Whether the stack's deletion can no longer be refused, so that each member's records go with its stack."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

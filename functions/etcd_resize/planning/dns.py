@@ -212,8 +212,13 @@ def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> t
 
 
 def list_names_of_possible_voters(states: Iterable[State]) -> list[MemberNames]:
-    """Return the current names of the members that have been added to a cluster, and are not known to have left."""
-    return [names for state in states for names in state.dns_names if names.address in state.addresses]
+    """Return the current names of the members that have been added to a cluster, unless they are known to go."""
+    return [
+        names
+        for state in states
+        for names in state.dns_names
+        if names.address in state.addresses and not state.dns_names_released
+    ]
 
 
 def select_names_to_delete(member: MemberNames, states: Sequence[State]) -> list[MemberNames]:

@@ -95,9 +95,7 @@ def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMai
     ]
     world.expect(peer_rules, "the security group no longer lets the members reach each other")
     world.problems += find_name_violations(world)
-    world.playground.unprotect_instances(*(machine.instance for machine in protected))
-    world.try_delete()
-    world.try_delete("FORCE_DELETE_STACK")
+    world.finish_failed_deletion()
     world.expect(not world.machines, f"machines are left: {[leftover.name for leftover in world.machines]}")
 
 

@@ -84,15 +84,13 @@ def check_late_rollback_of_upgrade_keeps_names(world: FaultWorld, _: ResponseMai
 def check_deletion_after_late_rollback_leaves_no_records(world: FaultWorld, _: ResponseMailbox) -> None:
     """Delete a stack whose rollback has kept the records of members that CloudFormation no longer tracks.
 
-    Their instances can make the deletion fail. They must then keep their names until the scenario terminates them.
+    Their instances make the deletion fail, and keep their names until ``etcd-resize delete`` terminates them.
     """
     _roll_back_upgrade_late(world)
-    world.tear_down()
-    if world.machines:
-        world.problems += (f"after the failed deletion, {problem}" for problem in find_name_violations(world))
-        for machine in world.machines:
-            world.terminate_instance_and_delete_interfaces(machine.instance)
-        world.try_delete()
+    world.try_delete()
+    world.expect_stack_status("DELETE_FAILED")
+    world.problems += (f"after the failed deletion, {problem}" for problem in find_name_violations(world))
+    world.finish_failed_deletion()
 
 
 def _roll_back_upgrade_late(world: FaultWorld) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Refused
-from tests.support.fakes.cloudformation import get_entry_address
+from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.named_stack import DOMAIN, NamedStack
 
@@ -154,9 +154,21 @@ def test_spared_records_go_when_the_names_are_turned_off(world: NamedStack) -> N
     assert world.zone.records == {}
 
 
-def test_spared_records_go_with_the_stack(world: NamedStack) -> None:
-    roll_back_late(world)
+@pytest.mark.parametrize("is_running", [False, True])
+def test_spared_records_go_with_the_stack_unless_their_instances_block_its_deletion(
+    world: NamedStack, *, is_running: bool
+) -> None:
+    stranded = roll_back_late(world)
+    if not is_running:
+        world.instances.terminated |= {*map(get_entry_instance, stranded)}
     world.send_cluster_event(world.member_entries, action="Delete")
+    world.delete_names(world.member_entries)
+    assert len(world.zone.records) == (12 if is_running else 0)
+
+
+def test_accepted_deletion_lets_the_records_go(world: NamedStack) -> None:
+    world.send_cluster_event(world.member_entries, action="Delete")
+    world.delete_names(world.member_entries)
     assert world.zone.records == {}
 
 
