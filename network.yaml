@@ -128,7 +128,7 @@ Resources:
 
 Outputs:
   Parameters:
-    Description: What sam deploy needs after --parameter-overrides to create a cluster in this VPC.
+    Description: To use this VPC, type this after sam deploy --parameter-overrides.
     Value: !Sub VpcId=${Vpc} SubnetIds=${Private1},${Private2},${Private3} ClientCidr=${Range}
   VpcId:
     Description: The VPC.

@@ -1752,7 +1752,7 @@ Outputs:
     Value: !GetAtt Cluster.Endpoints
   Domain:
     Condition: NamesTheCluster
-    Description: The name of the cluster in DNS. It leads to all members, and has the SRV records for etcdctl --discovery-srv.
+    Description: The DNS name of all members, with the SRV records for etcdctl --discovery-srv.
     Value: !GetAtt Settings.Domain
   HostedZoneId:
     Condition: NamesTheCluster
@@ -1765,7 +1765,7 @@ Outputs:
     Description: The lowest version of etcd among the members.
     Value: !GetAtt Cluster.Version
   Outdated:
-    Description: The members that have older settings than the stack, and which settings these are. Replace a member to update it.
+    Description: The members that have older settings than the stack until you replace them.
     Value: !GetAtt Cluster.Outdated
   Warnings:
     Description: What the last deployment has found that clients may notice, or none.
@@ -1777,9 +1777,7 @@ Outputs:
     Description: To replace all members, type this after sam deploy --parameter-overrides.
     Value: !GetAtt Settings.ReplaceAll
   ResizeCommand:
-    Description: >-
-      This command resizes the cluster without a checkout. Change the value of ClusterSize to the number of members that you
-      want.
+    Description: This command resizes the cluster. Set ClusterSize to the number that you want.
     Value: !Sub >-
       aws cloudformation update-stack --stack-name ${AWS::StackName} --use-previous-template
       --capabilities CAPABILITY_IAM CAPABILITY_AUTO_EXPAND --parameters ParameterKey=ClusterSize,ParameterValue=5

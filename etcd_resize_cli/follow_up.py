@@ -14,13 +14,12 @@ import re
 from argparse import Namespace
 from collections.abc import Collection, Iterable, Iterator
 
+from etcd_resize.model.text import QUOTED_TEXT_PATTERN
 from etcd_resize_cli.errors import format_global_options
 
 OFFLINE_SUBCOMMANDS = {"help", "user-data"}
 _AWS_COMMAND_PATTERN = r"(?:cloudformation|ec2|freetier|iam|route53|s3|s3api|secretsmanager|ssm) [a-z]"
 """The words after ``aws`` in a command that calls a service."""
-_QUOTED_TEXT_PATTERN = r""""(?:\\.|[^"\\\n])*"|(?<!\w)'[^']*'(?!\w)"""
-"""Text in double quotes, as in JSON, or in the single quotes of a shell. An apostrophe in a word is no quote."""
 
 
 def add_global_options(text: str, arguments: Namespace, subcommands: Collection[str]) -> str:
@@ -36,18 +35,24 @@ def add_global_options(text: str, arguments: Namespace, subcommands: Collection[
 
     def complete_command(match: re.Match[str]) -> str:
         options = options_by_program.get(match["program"])
-        if not options or re.split(" && |\n", text[match.end() :], maxsplit=1)[0].endswith(f" {options}"):
+        if not options or re.split(" && |\n", text[match.end("program") :], maxsplit=1)[0].endswith(
+            f" {options}"
+        ):
             return match[0]
-        return f"{match[0]} {options}"
+        return f"{match['program']} {options}{match['subcommand'] or ''}"
 
     names = "|".join(sorted({*subcommands} - OFFLINE_SUBCOMMANDS))
     programs = rf"etcd-resize(?= (?:{names})(?![\w-]))|aws(?= {_AWS_COMMAND_PATTERN})"
+    # The reason of a stack's failure names the stack after the subcommand. That option is not repeated.
+    same_stack = (
+        rf"(?P<subcommand>(?: \w+){{1,2}}) --stack {re.escape(getattr(arguments, 'stack', ''))}(?![\w-])"
+    )
     user_texts = [value for value in _flatten(vars(arguments).values()) if re.search("[ '\"]", value)]
     alternatives = (
         *(re.escape(repr(value)) for value in user_texts),
-        _QUOTED_TEXT_PATTERN,
+        QUOTED_TEXT_PATTERN,
         *(re.escape(value) for value in user_texts if value.strip()),
-        rf"(?<![\w/.-])(?<!\$\()(?P<program>{programs})",
+        rf"(?<![\w/.-])(?<!\$\()(?P<program>{programs})(?:{same_stack})?",
     )
     return re.sub("|".join(alternatives), complete_command, text)
 

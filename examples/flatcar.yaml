@@ -100,5 +100,5 @@ Outputs:
     Description: How to fetch what a client shows the cluster.
     Value: !GetAtt Etcd.Outputs.ClientBundleCommand
   Outdated:
-    Description: Members that were made of another image, or with other settings, than the stack has now.
+    Description: The members that have an older image or older settings than the stack.
     Value: !GetAtt Etcd.Outputs.Outdated

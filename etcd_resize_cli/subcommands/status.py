@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.report import HEALTHY
+from etcd_resize.model.text import add_stack_option
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import config_folder, stacks
 from etcd_resize_cli.cloud.account import Account
@@ -101,6 +102,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(change)
     if summary.is_failed_status(stack.status):
         reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
+        reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")
         print(*filter(None, (reasons, failure_report.describe_disabled_rollback(stack))), sep="\n")
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.displayed_instances), sep="\n")

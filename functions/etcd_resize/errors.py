@@ -8,12 +8,15 @@ them with ``from``. Only the handlers of custom resources turn an exception into
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
 MAX_REASON_LENGTH = 240
-"""The maximum number of characters of a problem's text in the stack's events. The same limit applies to its remedy."""
+"""The length to which a problem's text is shortened for the stack's events. Its remedy is never shortened."""
+_CLAUSE_PATTERN = re.compile(r".+?(?:[.;:](?= )|$)")
+_COMMAND_PATTERN = re.compile(r"(?<![\w/.-])(?:etcd-resize|etcdctl|etcdutl|aws|sam) [a-z-]")
 RETRY_LATER_REMEDY = "try again later"
 REPORT_BUG_REMEDY = "please report this with the output of etcd-resize logs"
 REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
@@ -50,16 +53,25 @@ class Problem:
 
 
 def shorten_message(text: str, limit: int = MAX_REASON_LENGTH) -> str:
-    """Collapse ``text`` into a single line of at most ``limit`` characters.
+    """Collapse ``text`` into a single line, and shorten that to ``limit`` characters without cutting a command.
 
     If the line is too long, its middle is cut out. An error message starts with the attempted action and ends with
-    the cause, so both ends must be kept.
+    the cause, so both ends must be kept. So is each clause that contains a command, even if that exceeds the limit.
     """
     line = " ".join(text.split())
     if len(line) <= limit:
         return line
     head_length = (limit - 3) * 2 // 3
-    return f"{line[:head_length]}...{line[len(line) - (limit - 3 - head_length) :]}"
+    spans = [
+        (clause.start(), clause.end() + 1)
+        for clause in _CLAUSE_PATTERN.finditer(line)
+        if _COMMAND_PATTERN.search(clause[0])
+    ]
+    shortened, position = line[:head_length], head_length
+    for start, end in sorted([*spans, (len(line) - (limit - 3 - head_length), len(line))]):
+        shortened += f"...{line[start:end]}" if start > position else line[position:end]
+        position = max(position, end)
+    return shortened
 
 
 def quote_value(value: object, limit: int) -> str:
@@ -98,7 +110,7 @@ class EtcdResizeError(Exception):
     command = ""
 
     def __init__(self, text: str, remedy: str = "") -> None:
-        super().__init__(str(Problem(self.kind, shorten_message(text), shorten_message(remedy))))
+        super().__init__(str(Problem(self.kind, shorten_message(text), " ".join(remedy.split()))))
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
         self.full_message = str(self.problem)
 

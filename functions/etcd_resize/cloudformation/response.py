@@ -24,7 +24,7 @@ from http.client import HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
-from etcd_resize.errors import InvalidRequest, quote_value
+from etcd_resize.errors import InvalidRequest, quote_value, shorten_message
 from etcd_resize.model.membership import (
     ClusterView,
     Member,
@@ -34,6 +34,7 @@ from etcd_resize.model.membership import (
     parse_host,
 )
 from etcd_resize.model.records import State
+from etcd_resize.model.text import add_stack_option
 
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
 """The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent
@@ -135,6 +136,7 @@ RESERVED_LAMBDA_SECONDS = 1.0
 MAX_REJECTIONS = 5
 """The number of error responses from S3 after which the sender gives up."""
 MAX_BACKOFF_SECONDS = 30.0
+_FUNCTION_NAME_PATTERN = re.compile(r":function:(?P<stack>[A-Za-z0-9-]+)-etcd-")
 
 logger = logging.getLogger(__name__)
 
@@ -149,15 +151,8 @@ def send_response(
 
     ``remaining`` returns the number of seconds until Lambda's timeout. If S3 rejects the response, the function
     makes at most ``MAX_REJECTIONS`` attempts. If S3 does not respond, the function retries until the time is up.
-
-    Control characters are removed from the reason, because they would make it impossible to list the stack's events
-    (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1601).
     """
-    reason = "".join(char if char.isprintable() else " " for char in str(response.get("Reason", "")))
-    body = json.dumps({**response, "Reason": reason}).encode()
-    while len(body) > MAX_RESPONSE_BYTES and reason:  # A character can take up to 12 bytes in JSON.
-        reason = reason[: len(reason) * 3 // 4]
-        body = json.dumps({**response, "Reason": reason}).encode()
+    body = _serialize_response(response)
     backoff, rejections, attempts = 1.0, 0, 0
     while True:
         attempts += 1
@@ -184,6 +179,33 @@ def send_response(
         backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
 
+def name_stack_in_reason(reason: str, function_arn: str) -> str:
+    """Make each command in the reason of a failure name the stack to which this function belongs.
+
+    The event's ``StackId`` is of no use, because it may be a nested stack, or a stack that only adds a member.
+    """
+    match = _FUNCTION_NAME_PATTERN.search(function_arn)
+    return add_stack_option(reason, match["stack"]) if match else reason
+
+
+def _serialize_response(response: Mapping[str, object]) -> bytes:
+    """Serialize a response, and shorten its reason to CloudFormation's limit without cutting a command.
+
+    Control characters are removed from the reason, because they would make it impossible to list the stack's events
+    (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1601).
+    """
+    full_reason = "".join(char if char.isprintable() else " " for char in str(response.get("Reason", "")))
+    reason, limit = full_reason, len(full_reason)
+    # A character can take up to 12 bytes in JSON.
+    while len(body := json.dumps({**response, "Reason": reason}).encode()) > MAX_RESPONSE_BYTES and reason:
+        limit = limit * 3 // 4
+        if limit >= _MIN_TRUNCATED_LENGTH:
+            reason = shorten_message(full_reason, limit)
+        else:  # Even the clauses with commands are too long. A remedy comes last, so the beginning has to go.
+            reason = reason.partition(". ")[2] or reason[len(reason) // 4 + 1 :]
+    return body
+
+
 def respond_to_event(
     event: Mapping[str, Any],
     context: Any,
@@ -200,7 +222,7 @@ def respond_to_event(
     response = {name: event[name] for name in ("StackId", "RequestId", "LogicalResourceId")}
     response |= {
         "Status": "FAILED" if failed else "SUCCESS",
-        "Reason": reason,
+        "Reason": name_stack_in_reason(reason, context.invoked_function_arn),
         "PhysicalResourceId": physical_id,
     }
     send_response(

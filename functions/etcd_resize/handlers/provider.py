@@ -162,8 +162,11 @@ class _CfnResourceHelper(CfnResource):
         if self.no_response_reason:
             return
         remaining_millis = self._context.get_remaining_time_in_millis  # type: ignore[attr-defined]
+        function_arn = self._context.invoked_function_arn  # type: ignore[attr-defined]
         # crhelper would keep only the last 240 characters.
-        full_reason = {"Reason": reason if status else self.Reason}
+        full_reason = {
+            "Reason": response.name_stack_in_reason(reason if status else self.Reason, function_arn)
+        }
 
         def send(url: str, body: dict[str, object], _: object) -> None:
             if not response.send_response(url, body | full_reason, lambda: remaining_millis() / 1000):

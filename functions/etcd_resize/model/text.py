@@ -9,6 +9,13 @@ from itertools import groupby
 
 QUOTE_CHARACTERS = "\"'\u201c\u201d\u201e\u2018\u2019"
 """The quotation marks that users may accidentally copy along with a value."""
+QUOTED_TEXT_PATTERN = r""""(?:\\.|[^"\\\n])*"|(?<!\w)'[^']*'(?!\w)"""
+"""Text in double quotes, as in JSON, or in the single quotes of a shell. An apostrophe in a word is no quote."""
+_STACK_COMMAND_PATTERN = (
+    r"(?<![\w/.-])etcd-resize (?:(?:client|user)(?: (?:add|list|remove|renew|revoke))?|adopt|connect|defragment|delete"
+    r"|deploy|logs|repair|replace|resize|restart|restore|role|snapshot|status|terraform|upgrade|vpc|why)(?![\w-])"
+)
+"""Matches the beginning of each command that acts on one stack, up to the end of its subcommand."""
 _REGEX_TOKEN_PATTERN = re.compile(r"\{[0-9,]+\}|\(\?:|[()|*+?]|(\[(?:\\.|[^]\\])+]|\\.|.)")
 """Matches one token of a regular expression, and captures it if it stands for a character of the text."""
 
@@ -49,6 +56,22 @@ def _format_printf(text: str) -> str:
     """Return the shell syntax that inserts ``text`` into a string in single quotes."""
     octal_escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
     return f"""'"$(printf '{octal_escapes}')"'"""
+
+
+def add_stack_option(message: str, stack: str) -> str:
+    """Insert ``--stack`` into each ``etcd-resize`` command of a message, unless it is quoted or names a stack.
+
+    The option follows the subcommand. Release 0.9 adds the user's region and profile to a command that it prints, but
+    only if the subcommand is its second word.
+    """
+
+    def complete_command(match: re.Match[str]) -> str:
+        arguments = re.split(r"[.,;:] |etcd-resize ", message[match.end() :], maxsplit=1)[0]
+        return (
+            f"{match[0]} --stack {stack}" if match["command"] and " --stack " not in arguments else match[0]
+        )
+
+    return re.sub(f"{QUOTED_TEXT_PATTERN}|(?P<command>{_STACK_COMMAND_PATTERN})", complete_command, message)
 
 
 def protect_operand(operand: str) -> tuple[str, ...]:

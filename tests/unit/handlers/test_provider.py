@@ -178,7 +178,7 @@ def test_unexpected_error_response_has_no_details(aws: FakeLambda, monkeypatch: 
     monkeypatch.setattr("etcd_resize.handlers.provider.dispatch_request", raise_key_error)
     aws.run(build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)))
     assert aws.responses[0]["Reason"].endswith(
-        "the function has a bug (KeyError): please report this with the output of etcd-resize logs"
+        "the function has a bug (KeyError): please report this with the output of etcd-resize logs --stack etcd"
     )
     assert "password" not in str(aws.responses)
 

@@ -118,9 +118,8 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
         if ratio is not None
     ]
     if observed.unknown.keys() & {Topic.SNAPSHOT, Topic.SNAPSHOT_COPY}:
-        age_ratios.append(
-            OVERDUE_AGE_RATIO
-        )  # A missing value would silence the alarm for as long as the read fails.
+        # A missing value would silence the alarm for as long as the read fails.
+        age_ratios.append(OVERDUE_AGE_RATIO)
     if age_ratios:
         yield Metric("SnapshotAgeUsed", "Percent", max(age_ratios) * 100)
     if observed.copy_age is not None:
