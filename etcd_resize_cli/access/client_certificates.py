@@ -25,9 +25,10 @@ from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
@@ -290,9 +291,10 @@ def _restart_members_with_progress(application: Application, console: Console) -
         request = operations.DisconnectClients(application.stack.state_prefix, application.name)
         return send_request(application.account, application.stack, request)["Restarted"]
 
-    try:
+    watcher = None
+    with denials.skip_on_error(PROGRESS_PURPOSE):  # The user may lack permission to read the stack's events.
         watcher = StackWatcher(application.account, application.stack, console)
-    except ClientError:  # The user may revoke certificates without permission to read the stack's events.
-        with console.status("restarting"):
-            return restart_members()
-    return watcher.run_with_progress(restart_members)
+    if watcher:
+        return watcher.run_with_progress(restart_members)
+    with console.status("restarting"):
+        return restart_members()

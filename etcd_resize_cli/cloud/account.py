@@ -6,6 +6,7 @@ import os
 import threading
 from datetime import UTC, datetime
 from functools import cache, cached_property
+from http import HTTPStatus
 from typing import Any
 
 import boto3
@@ -21,6 +22,7 @@ LAMBDA_READ_TIMEOUT_SECONDS = 930.0
 """How long to wait for a Lambda function's response. This exceeds Lambda's maximum run time."""
 LAMBDA_CLIENT_CONFIG = Config(read_timeout=LAMBDA_READ_TIMEOUT_SECONDS, retries={"total_max_attempts": 1})
 """Retries are disabled, because boto3 must not invoke a function again while it is still running."""
+LAMBDA_READ_ATTEMPTS = 3
 FREE_TIER_CLIENT_CONFIG = Config(connect_timeout=3, read_timeout=5, retries={"total_max_attempts": 2})
 """The timeouts are short, because this API runs in us-east-1, whose outage must not delay a repair elsewhere."""
 RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
@@ -38,6 +40,16 @@ def _limit_retries_in_failed_zone(
         False
         if attempts >= FAILED_ZONE_ATTEMPTS and code in {INSUFFICIENT_CAPACITY_CODE, "InternalError"}
         else None
+    )
+
+
+def _get_lambda_read_retry_delay(
+    attempts: int, operation: Any, response: tuple[Any, Any] | None, **_: object
+) -> float | None:
+    """Handle botocore's event ``needs-retry``, so that a read of Lambda's API is retried after a timeout or a 5xx."""
+    has_failed = response is None or response[0].status_code >= HTTPStatus.INTERNAL_SERVER_ERROR
+    return (
+        1.0 if has_failed and operation.http["method"] == "GET" and attempts < LAMBDA_READ_ATTEMPTS else None
     )
 
 
@@ -76,6 +88,7 @@ class Account:
             client.meta.events.register(
                 "needs-retry", get_throttling_retry_delay
             )  # a throttled function has not run
+            client.meta.events.register("needs-retry", _get_lambda_read_retry_delay)
             return enable_tcp_keepalive(client)
         config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)

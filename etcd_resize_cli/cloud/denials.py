@@ -2,6 +2,8 @@
 
 Every boto3 client reports its denied calls to this module. Code that catches such an error to skip an optional step
 therefore needs to do nothing else. If that code prints the error itself, it calls ``dismiss``.
+
+A step that only informs runs under ``skip_on_error``, which also reports an outage or throttling of AWS.
 """
 
 from __future__ import annotations
@@ -11,10 +13,11 @@ import sys
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from botocore.exceptions import ClientError, WaiterError
+from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
-from etcd_resize.aws import ACCESS_DENIED_CODES
+from etcd_resize.aws import ACCESS_DENIED_CODES, is_permanent_error
 from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
 
 HEAD_DENIED_CODE = "403"
@@ -25,6 +28,8 @@ SERVICE_CONTROL_POLICY_MESSAGE = "service control policy"
 """The words with which AWS reports that the organization denies a call, regardless of the caller's permissions."""
 RESPONSE_KEY = "EtcdResizeDenial"
 """The key under which the ``Denial`` is added to boto3's error response."""
+CALL_ERRORS = (BotoCoreError, ClientError, CommandError)
+"""The errors with which a call to AWS or to one of the stack's functions can fail."""
 PAGE = "docs/reference/permissions.md"
 
 
@@ -37,6 +42,8 @@ class Denial(NamedTuple):
 
 _is_reported: dict[Denial, bool] = {}
 """The denials of this run of the command, and whether the user has been told about each."""
+_failures: dict[str, str | None] = {}
+"""The error that has ended each skipped step, by the step's purpose. It is None once the user has been told."""
 
 
 def register_handlers(events: Any) -> None:
@@ -70,6 +77,39 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
 def reset() -> None:
     """Forget the denials of an earlier run of the command in this process."""
     _is_reported.clear()
+    _failures.clear()
+
+
+class skip_on_error:  # noqa: N801 - It is used like contextlib.suppress.
+    """A context manager that skips the rest of its block after an error of AWS, and warns of that later.
+
+    ``purpose`` completes the sentence "The command cannot …". The ``other_errors`` are treated in the same way.
+    """
+
+    def __init__(self, purpose: str, *other_errors: type[Exception], warn_if_denied: bool = True) -> None:
+        self._purpose, self._warn_if_denied = purpose, warn_if_denied
+        self._errors = (BotoCoreError, ClientError, *other_errors)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        if not isinstance(error, self._errors):
+            return False
+        if not self._warn_if_denied:
+            dismiss(error)
+        record_failure(self._purpose, error)
+        return True
+
+
+def record_failure(purpose: str, error: BaseException) -> None:
+    """Remember that the result of a step is unknown, unless AWS has rejected the request for good.
+
+    A denial has its own warning. Any other rejection means that there is nothing to check, as in a region that lacks
+    the API.
+    """
+    if not is_permanent_error(error):
+        _failures.setdefault(purpose, str(error))
 
 
 def dismiss(error: BaseException) -> None:
@@ -97,7 +137,11 @@ def format_denial(error: BaseException) -> str:
 
 
 def warn_about_skipped_steps() -> None:
-    """Print one warning for each step that was skipped for lack of a permission, unless it was reported before."""
+    """Print one warning for each step that was skipped after an error or a denial, unless it was reported before."""
+    for purpose, error in sorted(_failures.copy().items()):
+        if error is not None:
+            _failures[purpose] = None
+            print(f"Skipped: cannot {purpose}, so the result is unknown: {error}", file=sys.stderr)
     actions_by_purpose: dict[str, list[str]] = {}
     for denial, is_reported in sorted(_is_reported.copy().items()):
         if not is_reported:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
@@ -17,6 +17,7 @@ from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_key, get_re
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.report import HealthReport
 from etcd_resize.planning.dns import RecordChanges, build_dns_records, merge_member_names, plan_record_changes
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 
@@ -78,7 +79,8 @@ def read_records(account: Account, stack: Stack) -> list[DnsRecord] | str:
         return ""
     try:
         return list_domain_records(account.client("route53"), zone, domain)
-    except ClientError as error:
+    except (BotoCoreError, ClientError) as error:
+        denials.record_failure("check the DNS records", error)
         return zone if get_error_code(error) == ZONE_NOT_FOUND_CODE else ""
 
 

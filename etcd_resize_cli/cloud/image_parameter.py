@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
-
-from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import format_tags
 from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -66,7 +64,7 @@ def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParam
     name = stack.parameters.get(IMAGE_ID, "")
     if not name or name.startswith("ami-"):  # A custom template may take the image ID directly.
         return None
-    with suppress(BotoCoreError, ClientError):
+    with denials.skip_on_error("check the image"):
         if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
             return DeletedParameter(name, _read_last_resolved_image_id(account, stack))
     return None

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
-
-from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 
@@ -15,21 +13,21 @@ from etcd_resize_cli.cloud.stacks import Stack
 def list_firing_alarms(account: Account, stack: Stack) -> dict[str, str]:
     """Return the stack's CloudWatch alarms that are firing, as a mapping from logical ID to alarm name.
 
-    The mapping is empty if the user may not list alarms.
+    The mapping is empty if the user may not list alarms, or if CloudWatch fails.
     """
     prefix = f"{stack.name}-Watch-"
     query = {"AlarmNamePrefix": prefix, "StateValue": "ALARM"}
     names: list[str] = []
-    with suppress(ClientError):
+    with denials.skip_on_error("check the alarms"):
         firing = paginate(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", **query)
         names = sorted(alarm["AlarmName"] for alarm in firing)
     return {short[0]: name for name in names if (short := re.search(r"\w+Alarm", name.removeprefix(prefix)))}
 
 
 def list_disabled_schedules(account: Account, stack: Stack) -> list[str]:
-    """Return the disabled EventBridge rules of the stack's functions, or none if the user may not list them."""
+    """Return the disabled EventBridge rules of the stack's functions, or none if they cannot be listed."""
     own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
-    with suppress(ClientError):
+    with denials.skip_on_error("check the schedules"):
         rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
         return [
             rule["Name"]

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote
@@ -19,7 +18,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize_cli.cloud import dns_records, image_parameter, security_groups
+from etcd_resize_cli.cloud import denials, dns_records, image_parameter, security_groups
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.security_rules import Rule
@@ -79,6 +78,7 @@ NOT_FOUND_CODE_PATTERN = re.compile(r"NotFound|^NoSuch|^404$")
 """The AWS error codes that mean that a resource does not exist."""
 REPAIR_METADATA_KEY = "EtcdResizeRepair"
 """The ``Metadata`` key that marks a template from which ``missing_resources`` has temporarily removed resources."""
+CHECK_PURPOSE = "check for deleted resources"
 MAX_CONCURRENT_CALLS = 64
 """The size of the thread pool, which is more than one stack needs. The calls are spread over ten services."""
 _S3_URL_PATTERN = re.compile(r"https?://(?:([^/]+)\.s3[.-][^/]+|[^/]+/([^/]+))/([^?]+)")
@@ -183,7 +183,7 @@ def take_inventory(account: Account, stack: Stack) -> Inventory:
     with ThreadPoolExecutor(1) as pool:
         parameter_future = pool.submit(image_parameter.find_deleted_image_parameter, account, stack)
         inventory = Inventory()
-        with suppress(BotoCoreError, ClientError):
+        with denials.skip_on_error(CHECK_PURPOSE):
             inventory = _find_deleted_and_damaged_resources(account, stack)
     return replace(inventory, deleted_image_parameter=parameter_future.result())
 
@@ -303,7 +303,8 @@ def get_artifact_location(definition: Mapping[str, Any]) -> tuple[str, str] | No
 def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
     try:
         account.client("s3").head_object(Bucket=bucket, Key=key)
-    except ClientError as error:
+    except (BotoCoreError, ClientError) as error:
+        denials.record_failure(CHECK_PURPOSE, error)
         return bool(NOT_FOUND_CODE_PATTERN.search(get_error_code(error)))
     return False
 
@@ -332,7 +333,8 @@ def _detect_resource_deletion_or_damage(
         if probe := CHECKED_RESOURCE_TYPES[resource.type].probe:
             service, call, argument = probe.split()
             getattr(account.client(service), call)(**{argument: resource.physical_id})
-    except ClientError as error:
+    except (BotoCoreError, ClientError) as error:
+        denials.record_failure(CHECK_PURPOSE, error)
         if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)):
             return (
                 _build_permanent_loss_damage(stack, resource)
@@ -410,7 +412,7 @@ def _detect_deleted_users_zone(stack: Stack, zone_result: object) -> Damage | No
 
 def _find_missing_alarms(account: Account, alarms: Collection[StackResource]) -> list[StackResource]:
     """Return the alarms that no longer exist. One call checks all of them, because CloudWatch's rate limit is low."""
-    with suppress(ClientError):
+    with denials.skip_on_error(CHECK_PURPOSE):
         if alarms:
             names = [resource.physical_id for resource in alarms]
             descriptions = paginate(

@@ -10,6 +10,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.security_rules import (
     ALL_ADDRESSES,
@@ -45,7 +46,9 @@ def find_missing_rules(
     evaluator = TemplateEvaluator(template, {**stack.parameters, **physical_ids, "AWS::NoValue": ""})
     try:
         required, actual = list_required_rules(evaluator, groups), _fetch_rules(account, groups)
-    except LOOKUP_ERRORS:
+    except LOOKUP_ERRORS as error:
+        if isinstance(error, BotoCoreError | ClientError):
+            denials.record_failure("check the rules of the security groups", error)
         return ()
     # The addresses of a peer matter only if the rules do not allow it wherever it is.
     anywhere = {str(rule.peer): [ALL_ADDRESSES] for rule in required}

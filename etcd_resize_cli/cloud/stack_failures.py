@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud.events import (
@@ -129,7 +129,7 @@ def find_validation_failures(cloudformation: Any, stack: str, change_set: str = 
         query["ChangeSetName"] = change_set
     try:
         operations = cloudformation.describe_events(**query).get("OperationEvents", [])
-    except ClientError:
+    except (BotoCoreError, ClientError):
         return []  # The user may lack permission for this call, and some regions do not support it.
     refused = [
         operation

@@ -10,13 +10,12 @@ from concurrent.futures import Future, wait
 from datetime import UTC, datetime
 from typing import TypeVar
 
-from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
-from etcd_resize_cli.cloud import events
+from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
 from etcd_resize_cli.cloud.stacks import Stack, find_stack
@@ -24,6 +23,7 @@ from etcd_resize_cli.cloud.stacks import Stack, find_stack
 POLL_INTERVAL_SECONDS = 2.0
 OPERATION_START_TIMEOUT_SECONDS = 60.0
 DELETED_STATUS = "DELETE_COMPLETE"
+PROGRESS_PURPOSE = "show all of the progress"
 
 Result = TypeVar("Result")
 
@@ -94,14 +94,16 @@ class StackWatcher:
 
     def _print_new_progress(self, *, is_rolling_back: bool) -> None:
         """Print the new stack events and the new steps in the provider Lambda function's log, oldest first."""
-        event_lines = [
-            (
-                event["Timestamp"],
-                events.format_event(event, self._stack.cluster_name, is_rolling_back=is_rolling_back),
+        event_lines: list[tuple[datetime, str]] = []
+        with denials.skip_on_error(PROGRESS_PURPOSE):
+            event_lines += (
+                (
+                    event["Timestamp"],
+                    events.format_event(event, self._stack.cluster_name, is_rolling_back=is_rolling_back),
+                )
+                for stack in list(self._followed_stacks)
+                for event in self._iter_new_events_and_track_nested_stacks(stack)
             )
-            for stack in list(self._followed_stacks)
-            for event in self._iter_new_events_and_track_nested_stacks(stack)
-        ]
         for timestamp, text in sorted(
             [*reversed(event_lines), *self._read_new_steps_from_provider_log()], key=lambda entry: entry[0]
         ):
@@ -129,7 +131,8 @@ class StackWatcher:
         A step that only waits is not returned, but stored for the spinner. Return an empty list if the log cannot
         be read.
         """
-        try:
+        lines = []
+        with denials.skip_on_error(PROGRESS_PURPOSE):
             lines = [
                 *fetch_log_events(
                     self._account,
@@ -139,8 +142,6 @@ class StackWatcher:
                     filterPattern=f'"{PLAN_LOG_PREFIX}"',
                 )
             ]
-        except ClientError:
-            return []
         new_steps = []
         for line in lines:
             line_key = f"{line['timestamp']} {line['message']}"

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import yaml
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize import errors
-from etcd_resize.aws import paginate, parse_stack_parameters
+from etcd_resize.aws import is_outage_error, paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import (
     HealthReport,
 )
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.errors import CommandError
@@ -36,6 +40,8 @@ CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
 """The resource type that identifies a stack as an etcd cluster."""
 STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
 """The settings of a stack other than its parameters. An update preserves them."""
+READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
+"""The pauses before the retries of an invocation that only reads."""
 
 
 @dataclass(frozen=True)
@@ -263,13 +269,30 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     return dict(payload)
 
 
+def retry_read(read: Callable[[], ResponseT]) -> ResponseT:
+    """Return the result of an invocation that changes nothing, and retry it after a timeout or a server error.
+
+    The Lambda client itself retries only a throttled invocation, because after any other error the function may have
+    run.
+    """
+    for delay in READ_RETRY_DELAYS_SECONDS:
+        try:
+            return read()
+        except (BotoCoreError, ClientError) as error:
+            if not is_outage_error(error):
+                raise
+        time.sleep(delay)
+    return read()
+
+
 def send_request(account: Account, stack: Stack, request: FunctionOperation[ResponseT]) -> ResponseT:
     """Send a request to the stack's Lambda function that handles it, and return the response.
 
     Raise CommandError if the function fails, refuses, is too old for the request, or returns something unexpected.
     """
+    invoke = partial(invoke_function, account, stack, request.function, request.build_event())
     try:
-        response = invoke_function(account, stack, request.function, request.build_event())
+        response = retry_read(invoke) if request.is_read_only else invoke()
     except CommandError as error:
         if error.kind == "invalid" and request.may_need_upgrade:
             raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
@@ -289,8 +312,17 @@ def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = Fa
     The function changes nothing, unless the stack runs release 0.4 or older. With ``test_write``, it also writes
     its own key through each member to measure ``write_seconds``.
     """
-    document = send_request(account, stack, ReadHealthReport(test_write))
+    send = partial(send_request, account, stack, ReadHealthReport(test_write))
+    is_read_only = not test_write and AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters
+    document = retry_read(send) if is_read_only else send()
     try:
         return parse_report(document)
     except errors.MalformedRecord as error:
         raise CommandError(error.full_message) from error
+
+
+def fetch_report_or_empty(fetch_report: Callable[[], HealthReport]) -> HealthReport:
+    """Return the health report, or an empty one if there is none, because a warning must not block its command."""
+    with denials.skip_on_error("get the health report", CommandError):
+        return fetch_report()
+    return HealthReport()

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from contextlib import suppress
 
-from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import assess_cluster
-from etcd_resize_cli.cloud import instance_power, networks, snapshots
+from etcd_resize_cli.cloud import denials, instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
@@ -146,7 +144,7 @@ def _print_restore_command(account: Account, stack: Stack, options: str) -> None
 
     After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
     """
-    with suppress(ClientError, CommandError):  # The user may lack permission to list the bucket.
+    with denials.skip_on_error("find the newest snapshot", CommandError):
         if uris := [*snapshots.list_snapshots(account, stack)]:
             restore_arguments = format_command(
                 uris[-1],

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import takewhile
-
-from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
@@ -39,7 +37,7 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
     Return an empty string if there is no such bucket, or if the bucket contains snapshots. A rollback retains the
     bucket, because the provider function has already written to it, and deleting it would fail.
     """
-    with suppress(ClientError):
+    with denials.skip_on_error("check for a leftover bucket"):
         events = takewhile(
             lambda event: not is_operation_start(event),
             iter_stack_events(account.client("cloudformation"), stack),

@@ -87,7 +87,7 @@ def _run_checks(
     """Run the checks and return the messages of their problems. Skip a check whose AWS call fails."""
     messages: list[str] = []
     for run_check in checks:
-        with suppress(BotoCoreError, ClientError):
+        with denials.skip_on_error("check the account, the image or the network in advance"):
             messages += map(str, run_check(account, name, values, before))
     denials.warn_about_skipped_steps()
     return messages

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from botocore.exceptions import BotoCoreError, ClientError
-
 from etcd_resize.etcd import published, releases
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.planning import v2_api
@@ -43,7 +41,7 @@ def are_all_voters_stranded(account: Account, stack: Stack) -> bool:
     """
     try:
         voters = assess_cluster(fetch_health_report(account, stack)).voters
-    except (BotoCoreError, ClientError, CommandError) as error:
+    except denials.CALL_ERRORS as error:
         denials.dismiss(error)
         return False
     return any(voter.is_own for voter in voters) and not any(voter.is_wanted for voter in voters)

@@ -6,10 +6,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize import errors
+from etcd_resize.aws import is_permanent_error
 from etcd_resize.aws.queries import fetch_console_output
 from etcd_resize.model.console import find_failure_line
 from etcd_resize.model.instances import MemberInstance
@@ -35,8 +37,6 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 
-AWS_ERRORS = (BotoCoreError, ClientError, CommandError)
-"""The errors in spite of which a script gets its report. It may have no permission to read instances or events."""
 WARM_UP_SECONDS = 10.0
 """How long a member may respond slowly after a start or an election."""
 
@@ -52,13 +52,20 @@ def observe_stack(
 
     def observe(get_failures: Callable[[], list[StackFailure]] = list) -> Situation:
         return (
-            observe_cluster(account, stack, brief=brief, for_scripts=for_scripts, get_failures=get_failures)
+            observe_cluster(
+                account,
+                stack,
+                brief=brief,
+                for_scripts=for_scripts,
+                is_informational=True,
+                get_failures=get_failures,
+            )
             if stack.has_cluster
             else Situation(HealthReport(), status=stack.status)
         )
 
     def fetch_failures() -> list[StackFailure]:
-        with suppress(*(AWS_ERRORS if for_scripts else ())):
+        with denials.skip_on_error("read the stack's events"):
             return find_last_failures(account.client("cloudformation"), stack.id)
         return []
 
@@ -77,6 +84,7 @@ def observe_cluster(
     *,
     brief: bool = False,
     for_scripts: bool = False,
+    is_informational: bool = False,
     get_failures: Callable[[], list[StackFailure]] = list,
 ) -> Situation:
     """Collect the health report, instances, alarms, schedules and deleted resources of a cluster.
@@ -84,22 +92,17 @@ def observe_cluster(
     With ``brief``, search for deleted resources only if the cluster is unhealthy. The search takes about fifty API
     calls, which AWS throttles. ``get_failures`` returns the failures of the stack's last operation.
 
-    With ``for_scripts``, a write through each member is timed, and the instances are left out if EC2 refuses.
+    With ``for_scripts``, a write through each member is timed. With ``is_informational``, no change depends on the
+    result, so the instances or the health report are left out if AWS fails to return them.
     """
     health = HealthReport()
-    poll_results: list[bool] = []
-    report_error = None
-
-    def fetch_health_and_check_no_slow_members() -> bool:
-        """Fetch the health report, and return whether the last two reports show no slow member."""
-        nonlocal health
-        health = fetch_health_report(account, stack, test_write=for_scripts)
-        poll_results.append(not assess_slowness(assess_cluster(health)).delayed)
-        return all(poll_results[-2:])  # A member with a slow volume sometimes responds quickly.
 
     def fetch_instances() -> list[MemberInstance]:
-        with suppress(*(AWS_ERRORS if for_scripts else ())):
-            return members.list_instances(account, stack, managed=health.managed, include_foreign=True)
+        fetch = partial(members.list_instances, account, stack, managed=health.managed, include_foreign=True)
+        if not is_informational:
+            return fetch()
+        with denials.skip_on_error("look up the instances", CommandError):
+            return fetch()
         return []
 
     with ThreadPoolExecutor() as pool:
@@ -111,15 +114,12 @@ def observe_cluster(
         schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)
         role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
-        try:
-            poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS)
-        except CommandError as error:
-            health, report_error = (
-                HealthReport(),
-                errors.Problem(error.kind, str(error), command=error.command),
-            )
+        reports, report_error = _poll_health(
+            account, stack, test_write=for_scripts, is_informational=is_informational
+        )
+        health = reports[-1] if reports else health
     instances, managed = instances_future.result(), health.managed
-    if len(poll_results) > 1 or {(record.instance, record.name) for record in managed} - {
+    if len(reports) > 1 or {(record.instance, record.name) for record in managed} - {
         (instance.id, instance.member) for instance in _select_own(instances)
     }:
         # The first list is stale, or differs from the records, which were not known yet.
@@ -161,6 +161,29 @@ def observe_cluster(
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())
 
 
+def _poll_health(
+    account: Account, stack: Stack, *, test_write: bool, is_informational: bool
+) -> tuple[list[HealthReport], errors.Problem | None]:
+    """Fetch health reports until no member is slow or the warm-up is over. Return them, or why there are none."""
+    reports: list[HealthReport] = []
+
+    def fetch_health_and_check_no_slow_members() -> bool:
+        reports.append(fetch_health_report(account, stack, test_write=test_write))
+        # A member with a slow volume sometimes responds quickly, so the last two reports count.
+        return not any(assess_slowness(assess_cluster(report)).delayed for report in reports[-2:])
+
+    try:
+        poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS)
+    except CommandError as error:
+        return [], errors.Problem(error.kind, str(error), command=error.command)
+    except (BotoCoreError, ClientError) as error:
+        if not is_informational or is_permanent_error(error):
+            raise
+        if not reports:
+            return [], errors.Problem("unknown", f"the health of the cluster is unknown: {error}")
+    return reports, None
+
+
 def _fetch_console_failures(account: Account, situation: Situation) -> dict[str, str]:
     """Return the failure on the console of each running instance on which neither etcd nor the agent works.
 
@@ -172,6 +195,7 @@ def _fetch_console_failures(account: Account, situation: Situation) -> dict[str,
             return find_failure_line(fetch_console_output(account.client("ec2"), instance.id))
         except (BotoCoreError, ClientError) as error:  # The read-only policy does not allow this call.
             denials.dismiss(error)
+            denials.record_failure("read the consoles of the silent instances", error)
             return ""
 
     silent = [
@@ -195,7 +219,7 @@ def _complete_disowned_situation(account: Account, stack: Stack, situation: Situ
     """Return the situation of a disowned cluster, with the snapshot to start from if it has no quorum."""
     report, snapshot = ownership.discard_view_of_other_cluster(situation.report), ""
     if not report.has_quorum:
-        with suppress(*AWS_ERRORS):  # The advice then says how to choose the snapshot.
+        with suppress(*denials.CALL_ERRORS):  # The advice then says how to choose the snapshot.
             names = [managed.name for managed in report.managed]
             snapshot = ownership.choose_own_snapshot(list_snapshots(account, stack), names)
     return replace(situation, report=report, is_disowned=True, own_snapshot=snapshot)

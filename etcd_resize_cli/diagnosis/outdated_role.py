@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
-from botocore.exceptions import BotoCoreError, ClientError
-
 from etcd_resize.errors import Problem
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.roles import (
     OUTDATED_ROLE_PROBLEM,
@@ -31,7 +29,7 @@ def is_role_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
 
     Return False if the template cannot be read.
     """
-    with suppress(BotoCoreError, ClientError):
+    with denials.skip_on_error("check the service role"):
         return role.revision < get_required_role_revision(fetch_processed_template(account, stack.id))
     return False
 
@@ -42,7 +40,7 @@ def find_outdated_role_problem(account: Account, stack: Stack) -> Problem | None
     The role matters only if the stack uses it or its permissions boundary. Return None if the role or the template
     cannot be read.
     """
-    with suppress(BotoCoreError, ClientError):
+    with denials.skip_on_error("check the service role"):
         role = find_service_role(account, get_role_prefix(stack))
         is_used = role and (stack.options.get("RoleARN") == role.arn or role.is_boundary_used_by_stack(stack))
         if role and is_used and is_role_outdated(account, role, stack):

@@ -5,21 +5,10 @@ etcd keeps these keys outside its database file, which is all that a snapshot or
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from etcd_resize.model.report import HealthReport
 from etcd_resize.planning import v2_api
-from etcd_resize_cli.errors import CommandError
 
 _PAGE = "docs/guides/snapshots.md#keys-of-the-v2-api"
-
-
-def fetch_report_or_empty(fetch_report: Callable[[], HealthReport]) -> HealthReport:
-    """Return the health report, or an empty one if there is none, because a warning must not block its command."""
-    try:
-        return fetch_report()
-    except CommandError:
-        return HealthReport()
 
 
 def describe_snapshot_gap(report: HealthReport) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
@@ -19,7 +19,13 @@ from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, get_stack, invoke_function
+from etcd_resize_cli.cloud.stacks import (
+    Stack,
+    fetch_processed_template,
+    get_stack,
+    invoke_function,
+    retry_read,
+)
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state_bucket import FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
 from etcd_resize_cli.templates import TemplateEvaluator
@@ -27,7 +33,12 @@ from etcd_resize_cli.templates import TemplateEvaluator
 
 def create_etcd_proxy_client(account: Account, stack: Stack) -> ProxyClient:
     """Return a client that reaches the etcd members through the stack's proxy Lambda function in the VPC."""
-    return ProxyClient(lambda event, _: invoke_function(account, stack, "inside", to_dict(event)), time)
+
+    def invoke(event: Mapping[str, Any], _timeout: float) -> Mapping[str, Any]:
+        send = partial(invoke_function, account, stack, "inside", to_dict(event))
+        return send() if "not_after" in event else retry_read(send)  # Each change has a deadline.
+
+    return ProxyClient(invoke, time)
 
 
 class ClusterConnection:

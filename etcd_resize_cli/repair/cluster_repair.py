@@ -127,7 +127,7 @@ def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[R
     def renew_and_reset_alarm() -> None:
         send_request(account, stack, RenewStackCertificates())
         # Without this permission, the alarm clears by itself within minutes.
-        with suppress(ClientError):
+        with denials.skip_on_error("reset the alarm"):
             account.client("cloudwatch").set_alarm_state(
                 AlarmName=alarm, StateValue="OK", StateReason=REPAIR_COMMAND
             )

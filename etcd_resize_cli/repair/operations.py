@@ -7,6 +7,7 @@ therefore run both against a simulated stack.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from botocore.exceptions import ClientError
 from rich.console import Console
@@ -20,10 +21,10 @@ from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
-from etcd_resize_cli.cloud import resource_inventory, stored_state
+from etcd_resize_cli.cloud import denials, resource_inventory, stored_state
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
-from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
+from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
     Stack,
@@ -95,7 +96,9 @@ class StackOperations:
     def explain_blocked_replacement(self, lost_members: str) -> str:
         """Return why a failed zone keeps these members from being replaced in place, or an empty string."""
         names = [] if lost_members == "all" else lost_members.split(", ")
-        return survey.explain_blocked_replacement(self.account, self.stack, self.observe_cluster(), names)
+        with denials.skip_on_error("check the availability zones"):
+            return survey.explain_blocked_replacement(self.account, self.stack, self.observe_cluster(), names)
+        return ""
 
     def take_inventory(self) -> Inventory:
         """Find the stack's deleted and damaged resources."""
@@ -119,10 +122,12 @@ class StackOperations:
 
     def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
         """Invoke the provider function once, show its steps, and return its reply."""
-        watcher = StackWatcher(self.account, self.stack, self.console)
+        send, watcher = partial(send_request, self.account, self.stack, request), None
+        with denials.skip_on_error(PROGRESS_PURPOSE):
+            watcher = StackWatcher(self.account, self.stack, self.console)
         description = "comparing the data" if request.dry_run else "recovering the cluster"
         with show_progress(self.console, description, has_own_spinner=True):
-            return watcher.run_with_progress(lambda: send_request(self.account, self.stack, request))
+            return watcher.run_with_progress(send) if watcher else send()
 
     def isolate_members(self, names: Sequence[str]) -> None:
         """Make the provider function stop the etcd of these diverged members, and save their databases."""

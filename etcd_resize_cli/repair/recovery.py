@@ -42,6 +42,7 @@ from etcd_resize.planning.recovery.sources import (
     indicates_damaged_data,
     may_indicate_damaged_data,
 )
+from etcd_resize_cli.cloud.stacks import fetch_report_or_empty
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.diagnosis.situation import list_stack_members
 from etcd_resize_cli.errors import CommandError
@@ -315,7 +316,7 @@ class Recovery:
             self._console.print(line)
 
     def _describe_v2_loss(self) -> list[str]:
-        report = v2_keys.fetch_report_or_empty(self._operations.fetch_health_report)
+        report = fetch_report_or_empty(self._operations.fetch_health_report)
         return v2_keys.describe_recovery_loss(report, self._operations.stack.outputs.get("EtcdVersion", ""))
 
     # --- The provider function ---

@@ -6,7 +6,6 @@ from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.gate import Gate
@@ -178,7 +177,7 @@ def _send_revocation_list(account: Account, stack: Stack, console: Console) -> N
     """
     try:
         send_request(account, stack, RenewStackCertificates())
-    except (ClientError, CommandError) as error:
+    except denials.CALL_ERRORS as error:
         denials.dismiss(error)
         console.print(
             f"The revocation list could not be sent now, so the stack sends it within the hour: {error}"

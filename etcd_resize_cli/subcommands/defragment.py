@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import argparse
 import sys
-from contextlib import suppress
-
-from botocore.exceptions import ClientError
 
 from etcd_resize.model.maintenance_operations import CompactAndDefragment, DefragmentAll
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     fetch_health_report,
@@ -39,7 +37,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
     stack, warning = get_cluster_stack(account, name), ""
     # The defragmentation does not need a health report.
-    with suppress(ClientError, CommandError):
+    with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
     if warning:
         print(f"Warning: {warning}", file=sys.stderr, flush=True)

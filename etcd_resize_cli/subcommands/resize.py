@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-from contextlib import suppress
 
 from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import (
@@ -75,7 +75,10 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
         return not down
 
     # The update can proceed without a health report.
-    with suppress(CommandError), create_console().status("checking the members"):
+    with (
+        denials.skip_on_error("check the members' health", CommandError),
+        create_console().status("checking the members"),
+    ):
         poll_until(are_all_voters_healthy, observation.WARM_UP_SECONDS)
     if down:
         raise CommandError(

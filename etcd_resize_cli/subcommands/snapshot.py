@@ -8,7 +8,12 @@ import sys
 from etcd_resize.model.maintenance_operations import CheckSnapshot, TakeSnapshot
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import fetch_health_report, get_cluster_stack, send_request
+from etcd_resize_cli.cloud.stacks import (
+    fetch_health_report,
+    fetch_report_or_empty,
+    get_cluster_stack,
+    send_request,
+)
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.subcommands.output import print_function_response
 
@@ -28,7 +33,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         return 0
     response = send_request(account, stack, TakeSnapshot())
     print(response.get("Snapshot") or response["Nothing"])
-    report = v2_keys.fetch_report_or_empty(lambda: fetch_health_report(account, stack))
+    report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
     if arguments.check:

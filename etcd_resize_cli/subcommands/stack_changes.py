@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from etcd_resize.errors import Refused
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import roles, uploads
+from etcd_resize_cli.cloud import denials, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.console import create_console
@@ -80,7 +80,8 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
     """
     try:
         report = fetch_health_report(changer.account, stack)
-    except CommandError as error:
+    except denials.CALL_ERRORS as error:
+        denials.dismiss(error)
         changer.announce([risks.describe_unknown_data_risk(str(error))])
         return
     try:

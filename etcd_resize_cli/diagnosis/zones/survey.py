@@ -5,16 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
-
-from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
 from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud import networks, power_failures
+from etcd_resize_cli.cloud import denials, networks, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_instance_type
 from etcd_resize_cli.cloud.stack_failures import StackFailure
@@ -93,7 +90,7 @@ def parse_subnet(
 def try_describe_layout(account: Account, stack: Stack) -> Layout | None:
     """Return the layout of the stack's members, or None if EC2 refuses or does not respond."""
     if {"VpcId", "SubnetIds", "InstanceType", "ClusterSize"} <= stack.parameters.keys():
-        with suppress(BotoCoreError, ClientError):
+        with denials.skip_on_error("check the availability zones"):
             return describe_layout(account, stack)
     return None
 
@@ -143,7 +140,7 @@ def add_zone_findings(
     problems = findings.diagnose_failed_zones(observed)
     problems += findings.diagnose_stranded_orphans(situation, failed_zones)
     if stack.status.endswith("CLEANUP_IN_PROGRESS"):
-        with suppress(BotoCoreError, ClientError):
+        with denials.skip_on_error("check the terminating instances"):
             problems += findings.diagnose_hanging_cleanup(
                 _list_terminating_instances(account, stack, situation)
             )

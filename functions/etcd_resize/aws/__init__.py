@@ -11,11 +11,13 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import ConnectionError as BotoConnectionError
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.plan import Clock
@@ -142,6 +144,26 @@ def get_error_code(problem: BaseException | None) -> str:
     """
     error = problem.__cause__ if isinstance(problem, Refused) else problem
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
+
+
+def is_outage_error(error: BaseException) -> bool:
+    """Return whether an error of boto3 is a timeout, a failed connection or a server error."""
+    return (
+        isinstance(error, BotoConnectionError | HTTPClientError)
+        or _get_http_status(error) >= HTTPStatus.INTERNAL_SERVER_ERROR
+    )
+
+
+def is_permanent_error(error: BaseException) -> bool:
+    """Return whether AWS has rejected a request for a reason that a later attempt would meet, too."""
+    code = get_error_code(error)
+    is_rejected = HTTPStatus.BAD_REQUEST <= _get_http_status(error) < HTTPStatus.INTERNAL_SERVER_ERROR
+    return code in ACCESS_DENIED_CODES or (is_rejected and code not in _THROTTLING_CODES)
+
+
+def _get_http_status(error: BaseException) -> int:
+    metadata = error.response.get("ResponseMetadata", {}) if isinstance(error, ClientError) else {}
+    return int(metadata.get("HTTPStatusCode", 0))
 
 
 def call_with_retries(

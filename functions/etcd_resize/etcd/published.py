@@ -8,6 +8,7 @@ import ssl
 import time
 import urllib.request
 from collections.abc import Mapping
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPException
 from urllib.error import HTTPError
@@ -15,7 +16,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.instance.reachability import FAKE_INTERNET_VARIABLE
+from etcd_resize.instance.reachability import FAKE_INTERNET_VARIABLE, retry_read
 from etcd_resize.model.specs import ArchiveChecksums
 
 REQUEST_TIMEOUT_SECONDS = 5.0
@@ -48,8 +49,8 @@ def fetch_checksums(version: str, url_template: str = releases.RELEASE_URL_TEMPL
         request_url = urlsplit(url)._replace(scheme="https", netloc=local_host).geturl()
         context = ssl.create_default_context(cafile=os.environ.get("AWS_CA_BUNDLE"))
     try:
-        with urllib.request.urlopen(  # noqa: S310 - GitHub, or a test
-            request_url, timeout=REQUEST_TIMEOUT_SECONDS, context=context
+        with retry_read(
+            partial(urllib.request.urlopen, request_url, timeout=REQUEST_TIMEOUT_SECONDS, context=context)
         ) as response:
             return releases.parse_checksums(
                 response.read(MAX_DOWNLOAD_BYTES).decode(errors="replace"), version

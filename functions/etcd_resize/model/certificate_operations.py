@@ -52,6 +52,8 @@ class CertificateListing(TypedDict):
 class ListCertificates(ClientOperation[CertificateListing], wire_name="list"):
     """List the certificates of all clients."""
 
+    is_read_only = True
+
 
 class Issuance(TypedDict):
     """Whether the client is Kubernetes, the secret with its previous certificate, and the new certificate.

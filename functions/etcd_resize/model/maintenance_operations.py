@@ -82,6 +82,8 @@ class AddedUser(AuthenticationStatus):
 class ListUsers(MaintenanceOperation[UserListing], wire_name="list-users"):
     """List etcd's users."""
 
+    is_read_only = True
+
 
 class AddUser(MaintenanceOperation[AddedUser], wire_name="add-user"):
     """Add a user who has access to one key prefix, or who has the role root if ``root`` is "yes"."""
@@ -161,6 +163,7 @@ class PrefixUsageReport(TypedDict, total=False):
 class ReportPrefixUsage(FunctionOperation[PrefixUsageReport], wire_name="prefixes"):
     """Measure how much space the keys under each prefix use in the newest snapshot."""
 
+    is_read_only = True
     function = "check"
     refusal_keys = ()
 

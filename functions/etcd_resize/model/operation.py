@@ -68,6 +68,8 @@ class FunctionOperation(Operation[ResponseT]):
     alarm."""
     may_need_upgrade: ClassVar[bool] = False
     """Whether the functions of an earlier release reject the event as invalid."""
+    is_read_only: ClassVar[bool] = False
+    """Whether the request changes nothing in any release, so that it may be sent again after a lost response."""
 
     def build_event(self) -> dict[str, Any]:
         """Return the Lambda event. It lacks the arguments that have their default values."""

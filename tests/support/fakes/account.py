@@ -108,6 +108,7 @@ class FakeAccount:
             "invoke": {"Payload": SimpleNamespace(read=lambda: json.dumps(REPORT))},
             "describe_instances": {"Reservations": [{"Instances": [INSTANCE | {"Tags": format_tags(tags)}]}]},
             "describe_alarms": {"MetricAlarms": []},
+            "get_console_output": {},
             "list_rules": {"Rules": []},
             "list_stack_resources": {"StackResourceSummaries": []},
         }[operation]

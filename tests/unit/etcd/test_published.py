@@ -120,7 +120,7 @@ def test_lookup_is_cached_for_an_hour_even_after_failure(
     assert [look_up_and_count_requests(), look_up_and_count_requests()] == [(["3.7.5"], 3), (["3.7.5"], 0)]
     github.error = HTTPError("", 503, "Unavailable", Message(), None)
     now += 3601
-    assert look_up_and_count_requests() == (["3.7.5"], 1)
+    assert look_up_and_count_requests() == (["3.7.5"], 3)  # A server error is retried twice.
 
 
 def test_unreachable_github_is_reported_with_reason(github: FakeGitHub) -> None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import socket
+from email.message import Message
+from unittest.mock import Mock
+from urllib.error import HTTPError, URLError
 
 import pytest
 
@@ -36,3 +40,32 @@ def test_presigned_url_keeps_its_host_in_the_playground(monkeypatch: pytest.Monk
     presigned = "https://127.0.0.2:4566/bucket/etcd.tar.gz?X-Amz-Signature=0"
     assert internet.download_verified(presigned, ()) == presigned.encode()
     assert internet.download_verified(URL, ()).startswith(b"https://127.0.0.1:4566/etcd-io/")
+
+
+def build_http_error(status: int) -> HTTPError:
+    return HTTPError("", status, "failed", Message(), None)
+
+
+@pytest.mark.parametrize(
+    ("errors", "refusal"),
+    [
+        ([build_http_error(503), URLError(TimeoutError())], ""),
+        ([build_http_error(503)] * 3, "S3 keeps failing .*: try again later"),
+        ([TimeoutError()] * 3, "set RouteTableIds"),
+        ([build_http_error(403)], "set RouteTableIds"),
+    ],
+)
+def test_read_from_s3_is_retried_after_a_timeout_or_a_server_error(
+    monkeypatch: pytest.MonkeyPatch, errors: list[OSError], refusal: str
+) -> None:
+    """Regression test: a single 503 refused an update, and blamed the routes."""
+    monkeypatch.setenv("SUBNETS", "subnet-1")
+    monkeypatch.setattr(internet, "RETRY_DELAYS_SECONDS", (0, 0))
+    monkeypatch.setattr("urllib.request.urlopen", urlopen := Mock(side_effect=[*errors, io.BytesIO(b"x")]))
+    urls = ["https://127.0.0.1/bucket/key?X-Amz-Signature=0"]
+    if refusal:
+        with pytest.raises(Refused, match=refusal):
+            internet.check_urls_reachable(urls)
+    else:
+        internet.check_urls_reachable(urls)
+    assert urlopen.call_count == len(errors) + (not refusal)

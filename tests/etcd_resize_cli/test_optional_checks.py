@@ -1,0 +1,164 @@
+"""Let each call that only informs fail in turn, and expect the rest of the command's result."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from unittest.mock import MagicMock, Mock
+
+import pytest
+from botocore.exceptions import ClientError, ReadTimeoutError
+
+from etcd_resize.model.maintenance_operations import ListUsers, TakeSnapshot
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize_cli.cloud import denials, stacks
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.deletion import last_snapshot
+from etcd_resize_cli.deployment import upgrade_checks
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.subcommands import defragment, resize, snapshot, stack_changes
+from tests.support.fakes.account import FakeAccount
+from tests.support.fakes.recovery_steps import count_writes, create_stack
+from tests.support.fakes.simulated_recovery import SimulatedOperations
+
+
+def build_client_error(code: str, status: int) -> ClientError:
+    response: Any = {"Error": {"Code": code, "Message": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
+    return ClientError(response, "Call")
+
+
+THROTTLED = build_client_error("TooManyRequestsException", 429)
+OUTAGES = [build_client_error("ServiceException", 503), ReadTimeoutError(endpoint_url="https://127.0.0.1")]
+each_error = pytest.mark.parametrize("error", [THROTTLED, *OUTAGES], ids=["throttled", "503", "timeout"])
+STACK = Stack(
+    "etcd", "id", "UPDATE_COMPLETE", {AUTOMATIC_REPLACEMENT_PARAMETER: ""}, {"EtcdVersion": "3.5.16"}
+)
+REQUIRED_BY_STATUS = {"describe_stacks", "get_template_summary"}
+"""The calls without which ``status`` does not know that there is a cluster."""
+
+
+@pytest.fixture(autouse=True)
+def _without_delays_and_earlier_failures(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stacks, "READ_RETRY_DELAYS_SECONDS", (0, 0))
+    monkeypatch.setattr("tests.support.fakes.account.LATENCY_SECONDS", 0)
+    denials.reset()
+
+
+def read_output(capsys: pytest.CaptureFixture[str]) -> str:
+    denials.warn_about_skipped_steps()
+    denials.reset()
+    return "".join(capsys.readouterr())
+
+
+@each_error
+def test_status_reports_each_failed_call_as_unknown(
+    error: Exception, capsys: pytest.CaptureFixture[str]
+) -> None:
+    account, called, failing = FakeAccount("etcd"), set[str](), list[str]()
+
+    def fail(operation: str, _: object) -> None:
+        called.add(operation)
+        if operation in failing:
+            raise error
+
+    account.before_call = fail
+    assert (account.run_command("status"), "unknown" in read_output(capsys)) == (0, False)
+    assert called >= {"invoke", "describe_instances", "describe_alarms", "list_rules", "list_stack_resources"}
+    for operation in sorted(called - REQUIRED_BY_STATUS):
+        failing[:] = [operation]
+        exit_status, printed = account.run_command("status"), read_output(capsys)
+        assert f"unknown: {error}" in printed, operation
+        assert "etcd-1" in printed, operation
+        is_fine = operation != "invoke"
+        assert (exit_status == 0, printed.startswith("etcd is fine")) == (is_fine, is_fine), operation
+
+
+def fail_health_function(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    def invoke(_account: object, _stack: object, function: str, _event: object) -> dict[str, str]:
+        if function == "health":
+            raise error
+        return {"Snapshot": "s3://bucket/snapshot"}
+
+    monkeypatch.setattr(stacks, "invoke_function", invoke)
+    for module in (snapshot, defragment):
+        monkeypatch.setattr(module, "get_cluster_stack", lambda *_: STACK)
+
+
+@each_error
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda: snapshot.run(Mock(), "etcd", Namespace(list=False, check=False)),
+        lambda: defragment.run(Mock(), "etcd", Namespace(compact=False)),
+        lambda: resize._require_healthy_voters(Mock(), STACK),
+        lambda: stack_changes.check_no_data_is_discarded(Mock(announce=print), STACK),
+    ],
+    ids=["snapshot", "defragment", "growth", "replace-or-shrink"],
+)
+def test_commands_continue_without_the_health_report(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    run: Callable[[], object],
+    error: Exception,
+) -> None:
+    fail_health_function(monkeypatch, error)
+    assert not run()
+    assert "unknown" in read_output(capsys)
+
+
+@each_error
+@pytest.mark.usefixtures("fast_fake_stacks")
+def test_a_restore_continues_without_the_health_report(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    world = create_stack(3)
+    uri, operations = world.take_snapshot(), SimulatedOperations(world)
+    monkeypatch.setattr(operations, "fetch_health_report", Mock(side_effect=error))
+    Recovery(operations).restore_snapshot(uri, dry_run=False)
+    assert count_writes(world) == 2
+
+
+@each_error
+def test_a_call_ends_although_its_progress_cannot_be_read(
+    error: Exception, capsys: pytest.CaptureFixture[str]
+) -> None:
+    account = MagicMock()
+    watcher = StackWatcher(account, STACK, create_console())
+    account.client().get_paginator.side_effect = error
+    assert watcher.run_with_progress(lambda: "done") == "done"
+    assert read_output(capsys).count("unknown") == 1
+
+
+@each_error
+def test_checks_that_protect_data_still_refuse(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    fail_health_function(monkeypatch, error)
+    monkeypatch.setattr("etcd_resize_cli.cloud.resource_inventory.take_inventory", lambda *_: MagicMock())
+    with pytest.raises(type(error)):
+        last_snapshot.fetch_health_and_final_snapshot_blocker(Mock(), STACK)
+    with pytest.raises(type(error)):
+        upgrade_checks.check_v2_api_unused(Mock(), STACK, "3.6.17", print)
+
+
+@pytest.mark.parametrize("error", OUTAGES)
+@pytest.mark.parametrize(
+    ("send", "attempts"),
+    [
+        (lambda: stacks.fetch_health_report(Mock(), STACK), 3),
+        (lambda: stacks.send_request(Mock(), STACK, ListUsers()), 3),
+        (lambda: stacks.fetch_health_report(Mock(), STACK, test_write=True), 1),
+        (lambda: stacks.fetch_health_report(Mock(), Stack("of-release-0-4", "id", "", {}, {})), 1),
+        (lambda: stacks.send_request(Mock(), STACK, TakeSnapshot()), 1),
+    ],
+    ids=["health", "users", "health-with-write", "health-of-0.4", "snapshot"],
+)
+def test_only_an_invocation_that_changes_nothing_is_retried(
+    monkeypatch: pytest.MonkeyPatch, send: Callable[[], object], attempts: int, error: Exception
+) -> None:
+    monkeypatch.setattr(stacks, "invoke_function", invoke := Mock(side_effect=error))
+    with suppress(type(error)):
+        send()
+    assert invoke.call_count == attempts
