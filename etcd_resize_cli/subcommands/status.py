@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.report import HEALTHY
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.text import add_stack_option
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import config_folder, stacks
@@ -33,6 +34,7 @@ from etcd_resize_cli.diagnosis import (
 )
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.diagnosis.progress import fetch_current_step
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
@@ -85,12 +87,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
         return 0
     stack, situation, failures = _observe_until_healthy(account, name, arguments)
+    step = fetch_current_step(account, stack)
     if arguments.json:
         if situation.report_error and not (
             situation.report.text or situation.resource_problems or situation.missing_cluster_rules
         ):
             raise CommandError(str(situation.report_error))
-        document = build_status_document(name, situation)
+        document = build_status_document(name, situation) | {"current_step": to_dict(step) if step else None}
         print(json.dumps(document, indent=2))
         return 0 if document.get("state") == HEALTHY and _has_settled(situation, arguments) else 1
     print(
@@ -99,7 +102,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         else f"{name} has no cluster now."
     )
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
-        print(change)
+        print(*filter(None, (change, step)), sep="\n")
     if summary.is_failed_status(stack.status):
         reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")

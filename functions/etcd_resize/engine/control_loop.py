@@ -16,6 +16,7 @@ from etcd_resize.errors import GaveUp, OutOfTime, Refused, Retryable
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     PLAN_LOG_PREFIX,
+    WAIT_LOG_PREFIX,
     Clock,
     Defragment,
     DisarmAlarm,
@@ -156,7 +157,7 @@ class ControlLoop:
             )
         if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
             self._wait_logged_at = now
-            logger.info("waiting: %s", wait.reason)
+            logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)
         seconds = POLL_INTERVAL_SECONDS
         if wait.poll_quickly:
             seconds = min(

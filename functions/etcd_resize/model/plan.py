@@ -276,6 +276,8 @@ class Plan:
 
 PLAN_LOG_PREFIX, _DONE_TEXT = "plan: ", "done"
 """The function logs its plan before each step. The CLI of earlier releases also parses these log lines."""
+WAIT_LOG_PREFIX = "waiting: "
+"""The function repeats the reason for a wait in its log, also if the wait is the retry of a step."""
 _FIRST_STEP_PATTERN = re.compile(rf"{PLAN_LOG_PREFIX}[^:]+: ([^;]+)")
 
 

@@ -1,0 +1,117 @@
+"""Find the current step of a running stack operation, whichever tool has started it.
+
+The steps come from the log of the provider function, which ``resize`` prints, too. Nothing is stored.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from itertools import takewhile
+from typing import Any
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.model.membership import strip_member_ids
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
+from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import StackEvent, is_operation_start
+from etcd_resize_cli.cloud.function_logs import LOG_PREFIX_PATTERN, fetch_log_events
+from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE, Stack
+
+WAIT_STEP = "wait"
+_VERBS = {"CREATE_IN_PROGRESS": "creating", "DELETE_IN_PROGRESS": "deleting"}
+_MEASUREMENT_PATTERN = re.compile(r"(?<![\w.:/-])[0-9][0-9.,]*")
+"""Matches a number that is not a part of a member's name or of a URL."""
+
+
+@dataclass(frozen=True)
+class CurrentStep:
+    """What a stack operation is doing. ``status --json`` prints these fields."""
+
+    step: str
+    waiting_for: str
+    """Why the step has not ended, or an empty string if it is not known to wait."""
+    seconds: int
+    """How long ago the step began."""
+
+    def __str__(self) -> str:
+        reason = f": {self.waiting_for}" if self.waiting_for else ""
+        if self.step == WAIT_STEP:
+            return f"Current step: waiting for {self.seconds} s{reason}"
+        return f"Current step: {self.step}, {'waiting ' if reason else ''}for {self.seconds} s{reason}"
+
+
+def fetch_current_step(account: Account, stack: Stack) -> CurrentStep | None:
+    """Return the current step of the stack's operation, or None if there is none, or if it cannot be read."""
+    if not stack.is_changing:
+        return None
+    with denials.skip_on_error("read the current step", warn_if_denied=False):
+        pending = select_pending_events(iter_stack_events(account.client("cloudformation"), stack.id))
+        # Once the resource Cluster has responded, the last step in the log is history.
+        cluster = next((event for event in pending if event["ResourceType"] == CLUSTER_RESOURCE_TYPE), None)
+        lines = _fetch_log(account, stack, cluster["Timestamp"].timestamp() if cluster else time.time())
+        logged_step = find_logged_step(lines, time.time()) if cluster else None
+        return logged_step or describe_pending_resources(pending, stack.cluster_name, time.time())
+    return None
+
+
+def _fetch_log(account: Account, stack: Stack, since: float) -> list[Mapping[str, Any]]:
+    """Return the provider function's log events since a time. A new stack has no log yet."""
+    try:
+        return [*fetch_log_events(account, stack, "resize", since)]
+    except ClientError as error:
+        if get_error_code(error) != "ResourceNotFoundException":
+            raise
+        return []
+
+
+def select_pending_events(events: Iterable[StackEvent]) -> list[StackEvent]:
+    """Return the last event of each resource that the running operation is changing. ``events`` are newest first."""
+    latest: dict[str, StackEvent] = {}
+    for event in takewhile(lambda event: not is_operation_start(event), events):
+        if event["PhysicalResourceId"] != event["StackId"]:
+            latest.setdefault(event["LogicalResourceId"], event)
+    return [event for event in latest.values() if event["ResourceStatus"].endswith("_IN_PROGRESS")]
+
+
+def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentStep | None:
+    """Return the first step of the last plan in these log events, or None if no step is left.
+
+    A plan is logged again whenever any of its steps changes. Its first step still counts as the same one, even if a
+    measurement in the reason for waiting has changed.
+    """
+    current, identity = None, ""
+    for line in lines:
+        message = LOG_PREFIX_PATTERN.sub("", line["message"].strip())
+        age = max(0, round(now - line["timestamp"] / 1000))
+        if message.startswith(PLAN_LOG_PREFIX):
+            text, is_waiting = parse_first_step_from_log_line(message)
+            previous, identity = identity, _MEASUREMENT_PATTERN.sub("", text)
+            seconds = current.seconds if current and identity == previous else age
+            current = CurrentStep(WAIT_STEP, text, seconds) if is_waiting else CurrentStep(text, "", seconds)
+        elif message.startswith(WAIT_LOG_PREFIX):
+            reason = strip_member_ids(message.removeprefix(WAIT_LOG_PREFIX))
+            # If no member responds, the function waits without a plan.
+            current = replace(
+                current if current and current.step else CurrentStep(WAIT_STEP, "", age), waiting_for=reason
+            )
+    return current if current and current.step else None
+
+
+def describe_pending_resources(pending: list[StackEvent], cluster: str, now: float) -> CurrentStep | None:
+    """Describe the wait for the resources that CloudFormation is changing, or return None if there are none."""
+    if not pending:
+        return None
+    names_by_verb: dict[str, list[str]] = {}
+    for event in sorted(pending, key=lambda event: event["LogicalResourceId"]):
+        name = re.sub(r"^Member([0-9])$", rf"{cluster}-\1", event["LogicalResourceId"])
+        names_by_verb.setdefault(_VERBS.get(event["ResourceStatus"], "updating"), []).append(name)
+    changes = " and ".join(f"{verb} {', '.join(names)}" for verb, names in names_by_verb.items())
+    since = min(event["Timestamp"].timestamp() for event in pending)
+    return CurrentStep(WAIT_STEP, f"CloudFormation is {changes}", max(0, round(now - since)))

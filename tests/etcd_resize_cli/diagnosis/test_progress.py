@@ -1,0 +1,130 @@
+"""Test that ``status`` shows the current step of an update that any tool has started."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.diagnosis.progress import CurrentStep, find_logged_step
+from tests.support.fakes.account import ACCESS_DENIED, FakeAccount
+from tests.support.fakes.stack import FakeStack
+
+PLAN = "plan: 3 → 5 members (etcd-4, etcd-5): "
+
+
+def build_log(*lines: tuple[float, str]) -> list[dict[str, Any]]:
+    prefix = f"[INFO]\t2026-12-30T04:00:00.000Z\t{'0' * 36}\t"
+    return [{"timestamp": seconds * 1000, "message": f"{prefix}{text}\n"} for seconds, text in lines]
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ([], None),
+        ([(0, f"{PLAN}promote etcd-4 (1b784f72fe68c507)"), (5, f"{PLAN}done")], None),
+        ([(70, f"{PLAN}snapshot from etcd-1; remove etcd-3")], CurrentStep("snapshot from etcd-1", "", 30)),
+        (
+            [(0, f"{PLAN}promote etcd-4 (1b784f72fe68c507)"), (90, "waiting: it is not in sync")],
+            CurrentStep("promote etcd-4", "it is not in sync", 100),
+        ),
+        (
+            [(10, f"{PLAN}wait: etcd-4 lacks 900 entries"), (90, f"{PLAN}wait: etcd-4 lacks 20 entries")],
+            CurrentStep("wait", "etcd-4 lacks 20 entries", 90),
+        ),
+        (
+            [(10, f"{PLAN}wait: etcd-4 is booting"), (90, f"{PLAN}wait: etcd-5 is booting")],
+            CurrentStep("wait", "etcd-5 is booting", 10),
+        ),
+        (
+            [(40, "waiting: no endpoint answers"), (50, "waiting: no endpoint answers")],
+            CurrentStep("wait", "no endpoint answers", 60),
+        ),
+    ],
+)
+def test_the_step_is_timed_from_its_first_line(
+    lines: list[tuple[float, str]], expected: CurrentStep | None
+) -> None:
+    assert find_logged_step(build_log(*lines), 100) == expected
+
+
+def test_the_functions_real_log_is_understood(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    FakeStack().create_cluster(2)
+    log = build_log(*enumerate(caplog.messages))
+    steps = [find_logged_step(log[:count], len(log)) for count in range(len(log) + 1)]
+    shown = {(step.step, step.waiting_for) for step in steps if step}
+    assert {("wait", "etcd-1 is still installing etcd"), ("promote etcd-2", "")} <= shown
+    assert steps[-1] is None
+
+
+class UpdatingAccount(FakeAccount):
+    """An account whose stack is being updated. Its resources have had these statuses, the oldest first."""
+
+    def __init__(self, *changes: tuple[str, str]) -> None:
+        super().__init__("etcd")
+        self.changes = changes
+
+    def _call(self, operation: str, **request: Any) -> Any:
+        if operation == "filter_log_events":
+            self.before_call(operation, request)
+            return {"events": build_log((time.time() - 22, f"{PLAN}wait: etcd-4 is still installing etcd"))}
+        if operation == "describe_stack_events":
+            events = [
+                {
+                    "StackId": "etcd",
+                    "PhysicalResourceId": name,
+                    "LogicalResourceId": name,
+                    "ResourceType": f"Custom::Etcd{name}",
+                    "ResourceStatus": status,
+                    "Timestamp": datetime.now(UTC),
+                }
+                for name, status in [
+                    ("Old", "DELETE_IN_PROGRESS"),
+                    ("etcd", "UPDATE_IN_PROGRESS"),
+                    *self.changes,
+                ]
+            ]
+            return {"StackEvents": events[::-1]}
+        response = super()._call(operation, **request)
+        for stack in response.get("Stacks", ()):
+            stack["StackStatus"] = "UPDATE_IN_PROGRESS"
+        return response
+
+
+def test_text_and_json_show_the_step(capsys: pytest.CaptureFixture[str]) -> None:
+    account = UpdatingAccount(("Cluster", "UPDATE_IN_PROGRESS"))
+    account.run_command("status")
+    assert "\nCurrent step: waiting for 22 s: etcd-4 is still installing etcd\n" in capsys.readouterr().out
+    account.run_command("status", "--json")
+    step = json.loads(capsys.readouterr().out)["current_step"]
+    assert step == {"step": "wait", "waiting_for": "etcd-4 is still installing etcd", "seconds": 22}
+
+
+def test_the_log_is_history_once_the_function_has_responded(capsys: pytest.CaptureFixture[str]) -> None:
+    changes = (
+        ("Cluster", "UPDATE_IN_PROGRESS"),
+        ("Cluster", "UPDATE_FAILED"),
+        ("Member4", "DELETE_IN_PROGRESS"),
+    )
+    UpdatingAccount(*changes).run_command("status")
+    assert " s: CloudFormation is deleting etcd-4\n" in capsys.readouterr().out
+
+
+def test_without_permission_for_the_log_there_is_no_step(capsys: pytest.CaptureFixture[str]) -> None:
+    def deny_log(operation: str, _: object) -> None:
+        if operation == "filter_log_events":
+            raise ACCESS_DENIED
+
+    account = UpdatingAccount(("Member4", "CREATE_IN_PROGRESS"))
+    account.before_call = deny_log
+    denials.reset()
+    assert account.run_command("status") == 0
+    denials.warn_about_skipped_steps()
+    printed = capsys.readouterr()
+    assert ("UPDATE_IN_PROGRESS.\n\n" in printed.out, printed.err) == (True, "")
