@@ -22,7 +22,7 @@ from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.engine.rollback import ask_whether_stack_rolls_back
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
-from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key
+from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key, get_record_values
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, PublishAddresses, Refuse, Wait, WithdrawAddresses
@@ -70,6 +70,8 @@ class DnsPublisher:
         """Whether a withdrawal that fails or stays pending must stop the update."""
         self._initial_names: set[str] | None = None
         """The names that had an address before this invocation changed anything, or None if that is unknown."""
+        self._listed_addresses: set[str] | None = None
+        """The addresses in the domain before the last attempt, or None if Route 53 has not listed them."""
         self._is_domain_established = False
         """Whether an earlier event has published the domain."""
         self._must_finish = False
@@ -168,7 +170,10 @@ class DnsPublisher:
         is_managed = any(member.address in step.leaving for member in self._stack.state.dns_names)
         self._withdrawal = self._last_change if is_managed and not self._error else None
         self._publication = replace(self._publication, withdrawn=self._publication.withdrawn | step.leaving)
-        if self._error and get_error_code(self._error) != ZONE_NOT_FOUND_CODE and self._must_withdraw:
+        # In a domain that Route 53 has always refused, there is nothing to withdraw.
+        may_be_listed = self._listed_addresses is None or not step.leaving.isdisjoint(self._listed_addresses)
+        is_zone_deleted = get_error_code(self._error) == ZONE_NOT_FOUND_CODE
+        if self._error and self._must_withdraw and may_be_listed and not is_zone_deleted:
             reason = f"the leaving members' addresses are still in DNS: {self._error.problem.text}"
             self._publication = replace(self._publication, blocker=Refuse(reason, self._error.problem.remedy))
 
@@ -270,7 +275,9 @@ class DnsPublisher:
         try:
             existing = self._zone.list_records(members[0].domain)
         except Refused as error:
+            self._listed_addresses = None
             return error
+        self._listed_addresses = {value for record in existing for value in get_record_values(record)}
         names = {get_record_key(record)[0] for record in existing if record["Type"] == "A"}
         if self._initial_names is None:
             self._initial_names = names

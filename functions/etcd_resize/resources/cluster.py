@@ -244,7 +244,11 @@ def _delete_cluster(executor: StepExecutor, publisher: DnsPublisher, *, is_rollb
     """Prepare the deletion of the instances. If the cluster has other members, it stays, and only ours leave."""
     stack = executor.stack
     if stack.settings.endpoints and may_have_foreign_members(stack):
-        resize_cluster(executor, publisher, HEALTH_TIMEOUT_SECONDS, is_rollback=is_rollback)
+        try:
+            resize_cluster(executor, publisher, HEALTH_TIMEOUT_SECONDS, is_rollback=is_rollback)
+        except Refused:  # No rollback follows that would publish the withdrawn addresses again.
+            publisher.finish(features.try_to_read_view(stack))
+            raise
         delete_stack_keys(stack)
     else:
         take_final_snapshot_and_unprotect_instances(executor)

@@ -79,12 +79,12 @@ def finish_update(executor: StepExecutor, publisher: DnsPublisher, view: Cluster
 
     ``view`` is the one with which a resize has completed. Without it, the voters are read again.
     """
-    publisher.finish(view or _try_to_read_view(executor.stack))
+    publisher.finish(view or try_to_read_view(executor.stack))
     backfill_peer_name_checks(executor.stack)
     rotate_certificate_authority(executor)
 
 
-def _try_to_read_view(stack: Stack) -> ClusterView | None:
+def try_to_read_view(stack: Stack) -> ClusterView | None:
     """Return the current view of the cluster, or None if it is unavailable or no DNS record depends on it."""
     try:
         view = stack.connect(stack.state).view() if stack.state.dns_names else None

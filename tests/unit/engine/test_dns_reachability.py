@@ -7,6 +7,8 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.dns import MemberNames
+from etcd_resize.planning.dns import build_dns_records
 from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.named_stack import DOMAIN, NamedStack
@@ -102,8 +104,14 @@ def test_refused_domain_only_warns_when_a_cluster_is_joined_and_in_later_updates
     world = NamedStack(existing={"m1": "10.9.0.1"}, settings={"Domain": REFUSED_DOMAIN})
     world.resize(1)
     assert "InvalidChangeBatch" in world.response["Warnings"]
-    world.resize(2)
-    assert "InvalidChangeBatch" in world.response["Warnings"]
+    for size in (2, 1):
+        world.resize(size)
+        assert "InvalidChangeBatch" in world.response["Warnings"]
+
+
+def test_refused_change_stops_the_removal_of_a_published_member(world: NamedStack) -> None:
+    world.zone.name = "elsewhere"
+    assert "addresses are still in DNS" in world.deploy(2).reason
 
 
 def test_update_that_first_stores_the_names_only_warns(world: NamedStack) -> None:
@@ -214,6 +222,23 @@ def test_refused_deletion_keeps_the_names(world: NamedStack, *, is_bucket_emptie
         world.delete()
     world.delete_names(world.member_entries)
     assert_only_domain(world, DOMAIN)
+
+
+def test_members_that_cannot_leave_a_joined_cluster_are_published_again() -> None:
+    world = NamedStack(existing={f"m{number}": f"10.9.0.{number}" for number in (1, 2, 3)})
+    world.resize(2)
+    world.zone.change_records(
+        build_dns_records(MemberNames("Z1", DOMAIN, "m1", "blue", "10.9.0.1"), tls=False)
+    )
+
+    def fail_after_withdrawal() -> None:
+        if world.zone.list_addresses(DOMAIN) == {"10.9.0.1"}:
+            world.etcd.down.add(next(member.id for member in world.etcd.members if member.name == "m3"))
+
+    world.clock.ticks.append(fail_after_withdrawal)
+    with pytest.raises(Refused):
+        world.delete()
+    assert world.zone.list_addresses(DOMAIN) == {"10.9.0.1", *world.addresses}
 
 
 @pytest.mark.parametrize("has_quorum", [True, False])
