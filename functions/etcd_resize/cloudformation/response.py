@@ -36,6 +36,7 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.records import State
 from etcd_resize.model.text import add_stack_option
 
+from etcd_resize.model.text import escape_text
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
 """The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent
 only to loopback addresses."""
@@ -315,7 +316,7 @@ def build_cluster_attributes(view: ClusterView) -> dict[str, str]:
     return {
         "Endpoints": ",".join(client_urls),
         "InitialCluster": ",".join(
-            f"{member.name}={url}" for member in view.voters for url in member.peer_urls
+            f"{escape_text(member.name)}={url}" for member in view.voters for url in member.peer_urls
         ),
         "Version": view.version,
         "MemberList": format_member_list(view),
@@ -369,7 +370,7 @@ def format_address_warning(endpoints: str, remedy: str) -> str:
 
 def format_member_list(view: ClusterView) -> str:
     """Format the members one per line, like ``etcdctl member list`` in etcd 2."""
-    return "\n".join(_format_member_line(member, view) for member in view.members)
+    return "\n".join(escape_text(_format_member_line(member, view)) for member in view.members)
 
 
 def _format_member_line(member: Member, view: ClusterView) -> str:

@@ -47,8 +47,11 @@ def is_split_snapshot(uri: str) -> bool:
 
 
 def format_name(prefix: str, revision: int, member: str) -> str:
-    """Format the full name of a snapshot from its prefix, its revision and the member's name."""
-    return f"{prefix}-r{revision}-{member}"
+    """Format the full name of a snapshot from its prefix, its revision and the member's name.
+
+    The name of a foreign member can contain any character. A slash would put the snapshot into another folder.
+    """
+    return f"{prefix}-r{revision}-{re.sub(r'[^A-Za-z0-9_.-]', '_', member)}"
 
 
 def parse_name(uri: str) -> SnapshotName | None:

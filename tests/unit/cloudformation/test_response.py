@@ -59,6 +59,13 @@ def test_member_list_has_etcdctl_v2_format() -> None:
     )
 
 
+def test_control_characters_in_the_name_of_a_foreign_member_do_not_reach_the_outputs() -> None:
+    member = Member(1, "a\x1b[2J\nb", ("http://10.0.0.1:2380",), ("http://10.0.0.1:2379",))
+    attributes = response.build_cluster_attributes(ClusterView(1, (member,), has_quorum=True))
+    assert all(value.isprintable() for value in attributes.values())
+    assert r"name=a\x1b[2J\nb " in attributes["MemberList"]
+
+
 def parse_documented_attributes(release: files.FileContents) -> set[str]:
     """Return the custom resource attributes that the documentation of a release lists.
 

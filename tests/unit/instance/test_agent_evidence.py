@@ -210,3 +210,15 @@ def test_deleted_files_are_reported_and_prevent_a_drain(
         instance.run("sh", "-c", in_data + command)
         status = fetch_status()
     assert (status.deleted_files, status.supports_drain) == (expected, not expected)
+
+
+@pytest.mark.parametrize("name", ['a"b', 'a"b"c', "monkey:1"])
+def test_name_of_a_foreign_member_does_not_hide_that_etcd_waits_to_be_added(
+    instance: FakeInstance, name: str
+) -> None:
+    error = (
+        f"error validating peerURLs {{Members:[&{{Attributes:{{Name:{name}}}}}]}}: member count is unequal"
+    )
+    instance.mark_installed()
+    instance.set_log(format_log_line("fatal", "discovery failed", error=error))
+    assert fetch_status().is_waiting_to_be_added

@@ -31,6 +31,12 @@ def test_snapshot_name_format_is_stable_across_releases(member: str, mark: str, 
     )
 
 
+def test_snapshot_of_a_foreign_member_with_a_slash_in_its_name_is_found() -> None:
+    name = snapshot_names.format_name("20261220T120003Z", 42, "zone/a\x1b")
+    assert name == "20261220T120003Z-r42-zone_a_"
+    assert snapshot_names.parse_name(f"s3://bucket/etcd/snapshots/{name}.db")
+
+
 @pytest.mark.parametrize(
     "name", ["monday.db", "last.db", "20261345T000000Z-r1-a.db", "20261220T120003Z-r1-a/b.db"]
 )

@@ -34,6 +34,9 @@ function get_message(line, variable) {
 function redact(text) {
     if (text ~ OPTION_ERROR)
         return text
+    # This error lists the members, whose names can contain anything. The functions wait for its end.
+    if (text ~ /^error validating peerURLs.*: member count is unequal$/)
+        return "error validating peerURLs: member count is unequal"
     if (!sub(/\\*".*"/, "...", text))
         sub(/\\*".*/, "...", text)
     sub(/[Kk]ey( not found|[:=(]|\[| [0-9a-f][0-9a-f][0-9a-f][0-9a-f]).*/, "key ...", text)
