@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import ssl
+import tempfile
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from http import HTTPStatus
@@ -37,8 +37,9 @@ def create_tls_context(credentials: Credentials) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if not credentials.certificate:
         return context
-    # The ssl module can load a key only from a file, so use a file that exists only in memory.
-    with os.fdopen(os.memfd_create("client-credentials"), "w") as file:
+    # The ssl module can load a key only from a file, so use a file without a name, which disappears when it is closed.
+    # Some builds of Python lack os.memfd_create.
+    with tempfile.TemporaryFile("w", encoding="utf-8") as file:
         file.write(credentials.certificate + credentials.key)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
@@ -65,12 +66,14 @@ def fetch_certificate_expiry(url: str, credentials: Credentials) -> float:
 def fetch_http_page(url: str, path: str, credentials: Credentials | None) -> str | None:
     """Return the page that a member serves at its client URL, or None if the request does not succeed."""
     host = urlsplit(url).netloc
-    connection = (
-        HTTPSConnection(host, timeout=PROBE_TIMEOUT_SECONDS, context=create_tls_context(credentials))
-        if credentials and is_tls(url)
-        else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
-    )
-    with closing(connection), suppress(OSError, HTTPException):
+    with (
+        suppress(OSError, HTTPException),
+        closing(
+            HTTPSConnection(host, timeout=PROBE_TIMEOUT_SECONDS, context=create_tls_context(credentials))
+            if credentials and is_tls(url)
+            else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
+        ) as connection,
+    ):
         connection.request("GET", path)
         response = connection.getresponse()
         if response.status == HTTPStatus.OK:
