@@ -116,7 +116,12 @@ CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
     ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", action) for action in ("check", "mark")
 )
 """The commands that root runs before and after each start of etcd."""
-AGENT_UNIT, PREPARE_UNIT, LIMIT_LOGS_UNIT = "etcd-talk", "etcd-prepare", "etcd-limit-logs"
+AGENT_UNIT, PREPARE_UNIT, LIMIT_LOGS_UNIT, VOLUME_UNIT = (
+    "etcd-talk",
+    "etcd-prepare",
+    "etcd-limit-logs",
+    "etcd-volume",
+)
 """The names of the units, without their suffixes."""
 RUNTIME_DIR = "/run/etcd-resize"
 """The agent's directory in memory, which it can write when the disk is full or read-only."""
@@ -256,6 +261,7 @@ def build_agent_files_with_etcd_wrapper(
             f"{_build_option_pattern(name)} {name}={value}\n" for name, value in overridable.items()
         ),
         f"{INSTANCE_CONFIG_DIR}/run.sh": read_program("run.sh"),
+        **_render_start_after_mount_units(unit, environment["ETCD_DATA_DIR"]),
         **build_agent_files(
             spec,
             unit,
@@ -266,6 +272,29 @@ def build_agent_files_with_etcd_wrapper(
             NEW="" if spec.lenient else "yes",
             **wrapper_settings,
         ),
+    }
+
+
+def _render_start_after_mount_units(unit: str, data_dir: str) -> dict[str, str]:
+    """Render the files that start etcd's ``unit`` whenever a volume with its data is mounted, by path.
+
+    etcd's unit requires the mounts of its data directory, so that it cannot start with outdated files below a mount
+    point. systemd never retries a start whose dependency has failed, so each of these mounts triggers a new one. A
+    volume without a write-ahead log triggers nothing, because an operator may be about to copy the data to it. An
+    etcd that a recovery has stopped stays down, because it has no ``JOIN_FILE``.
+    """
+    mounts = [f"{path[1:].replace('/', '-')}.mount" for path in dict.fromkeys(("/var/lib/etcd", data_dir))]
+    return {
+        f"{SYSTEMD_UNIT_DIR}/{VOLUME_UNIT}.service": join_lines(
+            *("[Unit]", f"After={' '.join(mounts)}", f"ConditionPathExists={data_dir}/member/wal"),
+            *("[Service]", "Type=oneshot", f"ExecStart=systemctl start --no-block {unit}"),
+        ),
+        **{
+            f"{SYSTEMD_UNIT_DIR}/{mount}.d/etcd-resize.conf": join_lines(
+                "[Unit]", f"Wants={VOLUME_UNIT}.service"
+            )
+            for mount in mounts
+        },
     }
 
 

@@ -466,6 +466,44 @@ def test_etcd_uses_a_data_volume_and_does_not_start_if_the_volume_is_emptied(
         machine.run("sh", "-c", "! systemctl is-active etcd")
 
 
+VOLUME_SCRIPT = b"""\
+#!/bin/sh
+mkdir -p /volume /var/lib/etcd
+echo '/volume /var/lib/etcd none bind,nofail 0 0' >>/etc/fstab
+systemctl daemon-reload && mount /var/lib/etcd
+"""
+
+
+@pytest.mark.long
+def test_etcd_starts_when_its_volume_is_back_after_a_failed_mount_unless_a_recovery_has_stopped_it(
+    net: Network, tmp_path: Path
+) -> None:
+    """A bind mount stands in for the volume. It fails while its source is a file."""
+    with containers.boot_container(
+        render_single_member_user_data(build_spec(f"{net.prefix}.1.11"), VOLUME_SCRIPT),
+        folder=tmp_path,
+        machine_network=net,
+    ) as machine:
+        machine.run_until_success(*HEALTH_COMMAND)
+        machine.run("sh", "-lc", "etcdctl put hello world")
+        # An outdated copy of the data stays below the mount point.
+        machine.run("sh", "-ec", "systemctl stop etcd; umount /var/lib/etcd; cp -a /volume/. /var/lib/etcd")
+        machine.run("sh", "-ec", "mv /volume /away; touch /volume")
+        machine.reboot()
+        machine.run_until_success("systemctl", "is-failed", "var-lib-etcd.mount")
+        wait_for_cloud_init(machine)
+        assert fetch_status(machine).unit_state == "inactive"
+        machine.run("sh", "-ec", "rm /volume; mv /away /volume; mount /var/lib/etcd")
+        machine.run_until_success(*HEALTH_COMMAND)
+        assert machine.run("sh", "-lc", "etcdctl get --print-value-only hello") == "world\n"
+
+        machine.run("sh", "-ec", "cd /etc/etcd-resize; sh commands/stop.sh")
+        machine.run("sh", "-ec", "systemctl restart var-lib-etcd.mount; systemctl start etcd-volume")
+        machine.run_until_success("sh", "-c", "! systemctl list-jobs | grep etcd")
+        status = fetch_status(machine)
+        assert (status.stopped, status.unit_state) == (True, "inactive")
+
+
 @pytest.mark.long
 def test_large_document_with_a_wrong_checksum_is_rejected_in_one_log_line(
     net: Network, server: FileServer, tmp_path: Path

@@ -6,7 +6,8 @@
 cd "${0%/*}" || exit 1
 . ./lib/common.sh
 
-# systemd tries again after this pause, so etcd starts as soon as its volume is mounted.
+# systemd tries again after this pause, so etcd starts as soon as its data is back. If a mount has failed, systemd does
+# not run this script at all, and etcd-volume.service starts etcd after the next mount.
 MISSING_DATA_PAUSE_SECONDS=3
 
 # Fail if this instance was started from an image of the member's instance.
