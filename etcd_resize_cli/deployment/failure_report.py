@@ -6,10 +6,17 @@ from itertools import takewhile
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
-from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.function_logs import fetch_log_events
+from etcd_resize_cli.cloud.stack_failures import (
+    UPDATE_CANCELLED_MESSAGE,
+    StackFailure,
+    find_last_failures,
+    iter_operation_start_times_and_failures,
+)
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 
@@ -19,6 +26,27 @@ def explain_last_failure(account: Account, stack: str) -> str:
     failures = find_last_failures(account.client("cloudformation"), stack)
     explanation = format_failures(failures) or f"nothing has failed in the stack {stack}"
     return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
+
+
+def explain_cancelled_update(account: Account, stack: Stack, failures: list[StackFailure]) -> str:
+    """Return what last held up a new member if these failures are a cancellation, or else an empty string.
+
+    CloudFormation records no reason for a cancelled update, so the provider function's log is read. The result is
+    also empty if that fails.
+    """
+    if not failures or failures[-1].message != UPDATE_CANCELLED_MESSAGE:
+        return ""
+    cancelled_at = failures[-1].at
+    with denials.skip_on_error("read the log of the cancelled update"):
+        operations = iter_operation_start_times_and_failures(account.client("cloudformation"), stack.id)
+        started_at = next((start for start, _ in operations if start <= cancelled_at), cancelled_at)
+        events = fetch_log_events(
+            account, stack, "resize", started_at.timestamp(), filterPattern=f'"{DIAGNOSIS_LOG_PREFIX}"'
+        )
+        if earlier := [event for event in events if event["timestamp"] / 1000 <= cancelled_at.timestamp()]:
+            diagnosis = earlier[-1]["message"].partition(DIAGNOSIS_LOG_PREFIX)[2].strip()
+            return f"Before that, the update had reported that {diagnosis}"
+    return ""
 
 
 def describe_disabled_rollback(stack: Stack) -> str:

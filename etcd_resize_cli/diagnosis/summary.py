@@ -38,8 +38,11 @@ def format_health_headline(stack: str, situation: Situation, findings: Collectio
         return f"{stack} works, but its functions have no access to etcd."
     # Other stacks may have members in the cluster.
     total = (situation.is_changing and len(report.members)) or max(report.wanted, len(report.members))
-    healthy = sum(member.is_serving for member in assessment.members)
+    healthy = sum(voter.is_serving for voter in assessment.voters)
     count = f"{healthy} of {total} members are healthy"
+    if learners := sum(member.learner for member in report.members):
+        subject = "1 learner has" if learners == 1 else f"{learners} learners have"
+        count = f"{healthy} of {total - learners} voters are healthy, and {subject} no vote yet"
     severity = max((finding.severity for finding in findings), default=Severity.NOTICE)
     if severity == Severity.OUTAGE:
         return f"{stack} does not work: clients cannot write. {count}."

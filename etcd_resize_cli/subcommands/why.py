@@ -26,6 +26,8 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
     ):
         print("A later change has succeeded, so this failure is resolved:")
     report = failure_report.format_failures(failures) or "Nothing has failed."
+    if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
+        report += f"\n{diagnosis}"
     print(report, *format_reading_hints(report), sep="\n")
     if rollback_advice := failure_report.describe_disabled_rollback(stack):
         print(rollback_advice)

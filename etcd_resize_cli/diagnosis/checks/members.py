@@ -39,7 +39,7 @@ help."""
 
 
 def check_causes(situation: Situation) -> Iterator[Finding]:
-    """Report the broken links between members, and the reason why each unhealthy member is down.
+    """Report the broken links between members, why each unhealthy member is down, and what holds up a learner.
 
     A member is left out if another finding gives the reason: its instance does not run, it is slow or cut off, or it
     waits for the leader.
@@ -55,9 +55,16 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
     }
     # While the stack changes, members start and stop without any fault.
     hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
+    # A learner has the name of the member that it replaces. If that one is unhealthy, the cause may be its own.
+    learners = {member.name for member in situation.assessment.members if member.role == Role.LEARNER}
+    learners -= {voter.name for voter in situation.assessment.unhealthy_voters}
     names_by_cause = defaultdict(list)
     for cause in sorted(situation.report.causes, key=lambda cause: cause.member):
-        if cause.member not in explained and cause.kind not in hidden_kinds:
+        if situation.is_changing and cause.member in learners:
+            if cause.kind not in {"starting", "unknown"}:
+                text = f"the new member {cause.member} has not caught up: {cause.text}"
+                yield Finding(cause.kind, text, cause.remedy, members=(cause.member,))
+        elif cause.member not in explained and cause.kind not in hidden_kinds:
             names_by_cause[replace(cause, member="")].append(cause.member)
     for cause, names in names_by_cause.items():
         yield Finding(cause.kind, f"{', '.join(names)}: {cause.text}", cause.remedy, members=tuple(names))

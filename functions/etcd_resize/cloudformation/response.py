@@ -34,9 +34,8 @@ from etcd_resize.model.membership import (
     parse_host,
 )
 from etcd_resize.model.records import State
-from etcd_resize.model.text import add_stack_option
+from etcd_resize.model.text import add_stack_option, escape_text
 
-from etcd_resize.model.text import escape_text
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
 """The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent
 only to loopback addresses."""

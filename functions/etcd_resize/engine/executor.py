@@ -61,6 +61,16 @@ def find_drainable_instances(stack: Stack, members: Iterable[Member]) -> dict[in
     return {member: identity for member, identity in identities.items() if statuses[identity].supports_drain}
 
 
+def _promote_learner(gateway: Gateway, step: Promote) -> None:
+    """Promote a learner. If that is not possible yet, raise Retryable with the cause that is known."""
+    try:
+        gateway.promote(step.member)
+    except Retryable as error:
+        if step.obstacle is None:
+            raise
+        raise Retryable(f"{error.problem.text}, and {step.obstacle.text}", step.obstacle.remedy) from error
+
+
 MAX_ATTEMPTS = 3
 """How often Lambda runs an event that does not finish
 (https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-error-handling.html)."""
@@ -138,7 +148,7 @@ class StepExecutor:
                 JoinCommand: self._record_member_and_send_join_command,
                 AddLearner: lambda step: self._add_learner(gateway, step),
                 StartEtcd: self._start_etcd,
-                Promote: lambda step: gateway.promote(step.member),
+                Promote: lambda step: _promote_learner(gateway, step),
                 TakeSnapshot: lambda step: self._apply_snapshot_step(gateway, step),
                 DisarmAlarm: lambda _: gateway.disarm(),
             }

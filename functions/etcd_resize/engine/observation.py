@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Refused, Retryable, Unreached
+from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
+from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
 from etcd_resize.planning import resize
+from etcd_resize.planning.health.causes import explain_learner
+from etcd_resize.planning.health.evidence import collect_evidence
+from etcd_resize.planning.health.links import build_peer_links, map_metrics_to_hosts
+from etcd_resize.planning.health.trends import update_history
 from etcd_resize.planning.recovery.sources import check_is_current_cluster
 from etcd_resize.planning.resize import ObservedState
 
@@ -17,6 +24,72 @@ STATUS_POLL_INTERVAL_SECONDS = 0.2
 """How often the status of new instances is polled."""
 MAX_PENDING_JOINS = 2
 """How many new members have a join command at a time: the member that is joining, and the next one."""
+DIAGNOSIS_INTERVAL_SECONDS = 15.0
+"""How long a member is a learner before the cluster is examined for a cause, and how often that is repeated. An
+examination takes a few seconds, and most learners are promoted earlier."""
+CAUSE_RETENTION_SECONDS = 300.0
+"""How long a cause is remembered. Some evidence comes and goes, such as a disk that is full during each transfer."""
+
+logger = logging.getLogger(__name__)
+
+
+class LearnerDiagnosis:
+    """Examines a learner that takes long to catch up, with the same evidence as the health report."""
+
+    def __init__(self, stack: Stack, gateway: Gateway) -> None:
+        self._stack, self._gateway, self._clock = stack, gateway, stack.services.clock
+        self._history = HealthHistory()
+        self._examined_at: dict[int, float] = {}
+        """When each learner was last examined, or else first seen, by member ID."""
+        self._found: dict[int, tuple[Problem, float]] = {}
+        """The last cause that was found for each learner, and the time of that, by member ID."""
+
+    def find_causes(self, view: ClusterView | None) -> dict[int, Problem]:
+        """Examine the learners that are due, and return the known causes by member ID.
+
+        The causes only inform, so a failed examination is logged and otherwise ignored.
+        """
+        if view is None:
+            return {}
+        now = self._clock.monotonic()
+        for learner in view.learners:
+            if now - self._examined_at.setdefault(learner.id, now) < DIAGNOSIS_INTERVAL_SECONDS:
+                continue
+            try:
+                if cause := self._examine_learner(learner, view.leader):
+                    self._found[learner.id] = cause, now
+            except (Refused, Retryable) as error:
+                logger.warning("cannot examine %s: %s", learner.label, error)
+            self._examined_at[learner.id] = self._clock.monotonic()
+        return {
+            member_id: cause
+            for member_id, (cause, found_at) in self._found.items()
+            if now - found_at < CAUSE_RETENTION_SECONDS
+        }
+
+    def _examine_learner(self, learner: Member, leader: Member | None) -> Problem | None:
+        """Return what holds up a learner of this stack, and log it. Return None if the evidence shows nothing."""
+        state = self._stack.state
+        hosts = learner.hosts | leader.hosts if leader else learner.hosts
+        identities = [managed.identity for managed in state.members if managed.identity.address in hosts]
+        examination, statuses = self._gateway.examine_with_statuses(state.cluster_id, "", "", identities)
+        self._history = update_history(
+            self._history,
+            self._clock.time(),
+            state.cluster_id,
+            build_peer_links(examination),
+            examination.metrics,
+        )
+        metrics = map_metrics_to_hosts(examination)
+        members = [
+            collect_evidence(identity, examination.view, statuses, metrics, self._history)
+            for identity in identities
+        ]
+        for member in members:
+            if member.is_learner and (cause := explain_learner(member, members)):
+                logger.info("%s%s has not caught up: %s", DIAGNOSIS_LOG_PREFIX, member.name, cause)
+                return cause
+        return None
 
 
 class ResizeObserver:
@@ -38,9 +111,13 @@ class ResizeObserver:
         self._unhealthy_since: dict[int, float] = {}
         """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
         self._last_view: ClusterView | None = None
+        self._diagnosis = LearnerDiagnosis(stack, gateway)
 
     def observe(self) -> ObservedState:
         """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
+        causes = self._diagnosis.find_causes(
+            self._last_view
+        )  # This can take seconds, so it precedes the view.
         now = self._services.clock.monotonic()
         is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
         # The status of a ready instance matters only when it is about to join, and so not while a learner is loading.
@@ -76,7 +153,7 @@ class ResizeObserver:
             self._last_view = view
             self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
         unhealthy_seconds = {member_id: now - since for member_id, since in self._unhealthy_since.items()}
-        return ObservedState(view, self._statuses, unhealthy_seconds=unhealthy_seconds)
+        return ObservedState(view, self._statuses, unhealthy_seconds=unhealthy_seconds, learner_causes=causes)
 
     def _read_view_and_verify_cluster_id(self, identities: Iterable[Identity]) -> ClusterView | None:
         """Return the current view of the cluster, or None if the cluster has not started yet.

@@ -117,7 +117,7 @@ def read_cluster_status_and_test_voters(
         # A member's other client URLs are DNS names, which may lead to a different member.
         urls = [
             url
-            for member in view.voters
+            for member in view.members
             if member.health.problem != SPLIT_PROBLEM
             for url in member.client_urls[:1]
         ]
@@ -142,7 +142,7 @@ def fetch_metrics_and_watch_suspect_links(
 ) -> dict[str, MemberMetrics]:
     """Read the metrics at these client URLs, and return them by URL. ``view`` is None if there is none.
 
-    If a link looks broken, or a member responds but does not serve, the metrics are read again a moment later. That
+    If a link looks broken, or a learner or an unhealthy voter responds, the metrics are read again a moment later. That
     shows whether messages still arrive, and gives a member that has just started the time to connect to its peers.
     """
     first = etcd.fetch_metrics(urls)

@@ -106,6 +106,8 @@ def _parse_evidence(details: str) -> InstanceStatus:
         unit_state=_find_value(details, "unit-state") or None,
         etcd_uptime_seconds=_find_integer(details, "etcd-uptime-seconds"),
         stalled_peers=None if stalled_peers is None else tuple(stalled_peers.split()),
+        inbound_peer_connections=_find_integer(details, "inbound-peer-connections"),
+        lossy_peers=tuple((_find_value(details, "lossy-peers") or "").split()),
         open_files=_find_integer(details, "open-files"),
         max_open_files=_find_integer(details, "max-open-files"),
         port_conflict=_find_value(details, "port-conflict"),

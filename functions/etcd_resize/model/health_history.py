@@ -45,6 +45,8 @@ class HealthHistory:
     links_broken_since: float | None = None
     """The time since which every check has found a broken link, or None if the last check found none."""
     divergences: tuple[Divergence, ...] = ()
+    learners: Mapping[str, MemberHistory] = field(default_factory=dict)
+    """The counters of each learner, by its hexadecimal ID. They explain a slow join, and never fire an alarm."""
 
     def get_divergences(self, cluster_id: int) -> tuple[Divergence, ...]:
         """Return the diverged members, unless a recovery has replaced the cluster since they were found."""

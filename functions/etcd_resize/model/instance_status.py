@@ -121,6 +121,10 @@ class InstanceStatus:
     """How scarce the CPU is. The health check asks for this separately, and only after a slow response."""
     stalled_peers: tuple[str, ...] | None = None
     """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
+    inbound_peer_connections: int | None = None
+    """How many connections to etcd's peer port exist, or were just closed. It is unknown unless etcd listens."""
+    lossy_peers: tuple[str, ...] = ()
+    """The addresses of the peers to which TCP is known to have sent at least a tenth of its packets again."""
     port_conflict: str | None = None
     """Which other program listens on a port that etcd needs. It is empty if none does."""
     has_wrong_permissions: bool | None = None

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import ClassVar, Protocol
 
+from etcd_resize.errors import Problem
 from etcd_resize.model.membership import DesiredMember, Identity, Member, strip_member_ids
 
 
@@ -115,6 +116,8 @@ class Promote(Step):
     """Promote a learner to a voter. etcd refuses this until the learner has caught up with the leader."""
 
     member: Member
+    obstacle: Problem | None = None
+    """What is known to hold the learner up. It explains a failed attempt."""
     text = "promote {member.label}"
 
 
@@ -278,6 +281,8 @@ PLAN_LOG_PREFIX, _DONE_TEXT = "plan: ", "done"
 """The function logs its plan before each step. The CLI of earlier releases also parses these log lines."""
 WAIT_LOG_PREFIX = "waiting: "
 """The function repeats the reason for a wait in its log, also if the wait is the retry of a step."""
+DIAGNOSIS_LOG_PREFIX = "diagnosis: "
+"""The function logs what holds up a learner. If the update is cancelled, only the log keeps that."""
 _FIRST_STEP_PATTERN = re.compile(rf"{PLAN_LOG_PREFIX}[^:]+: ([^;]+)")
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
+from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
 from etcd_resize.model.instance_status import (
     FAILED,
@@ -146,6 +147,8 @@ class ObservedState:
     unhealthy_seconds: Mapping[int, float] = field(default_factory=dict)
     """How long each unhealthy voter has been unhealthy, by member ID. Unlike the time of a wait, this does not start
     again when the plan has to wait for something else in between."""
+    learner_causes: Mapping[int, Problem] = field(default_factory=dict)
+    """What has been found to hold up a learner, by its member ID. It only explains a wait, and decides nothing."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
@@ -454,12 +457,19 @@ def _plan_promotion(
     protection = (
         (ProtectInstance(desired.instance),) if _needs_instance_protection(target, progress, desired) else ()
     )
-    if pending_step := _plan_step_for_unready_learner(learner, desired, status, progress):
-        has_joined = isinstance(pending_step, Wait) and pending_step.cause in {"data", "not serving"}
-        return (*protection, pending_step) if has_joined else (pending_step,)
+    cause = observed.learner_causes.get(learner.id)
+    step = _plan_step_for_unready_learner(learner, desired, status, progress)
+    if isinstance(step, Wait) and step.cause in {"data", "not serving"}:
+        if cause:
+            step = replace(
+                step, reason=f"{desired.name} has not caught up: {cause.text}", remedy=cause.remedy
+            )
+        return (*protection, step)
+    if step:
+        return (step,)
     return (
         *protection,
-        _delay_promotion_if_v2_api_may_crash_learner(view, learner, progress) or Promote(learner),
+        _delay_promotion_if_v2_api_may_crash_learner(view, learner, progress) or Promote(learner, cause),
     )
 
 

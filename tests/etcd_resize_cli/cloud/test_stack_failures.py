@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import Mock
 
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
 from etcd_resize_cli.cloud.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
     find_last_failures,
     has_operation_after_failures,
 )
-from etcd_resize_cli.deployment.failure_report import format_failures
+from etcd_resize_cli.deployment import failure_report
+from etcd_resize_cli.deployment.failure_report import explain_cancelled_update, format_failures
 from scripts.why import format_failure_lines
 
 ROOT_STACK_ID, CHILD_STACK_ID = "arn:root", "arn:child"
@@ -122,6 +128,25 @@ def test_a_cancelled_update_is_not_explained_with_an_older_failure() -> None:
     assert get_failure_messages(FakeCloudFormation(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
         UPDATE_CANCELLED_MESSAGE
     ]
+
+
+def test_cancelled_update_is_explained_with_its_last_diagnosis_if_the_log_is_readable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
+    events += [(25, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
+    client = FakeCloudFormation(root=events)
+    failures, account = find_last_failures(client, ROOT_STACK_ID), Mock(client=lambda _: client)
+    started_at = failures[0].at.timestamp() - 300
+    log = [
+        {"timestamp": (started_at + seconds) * 1000, "message": f"[INFO]\t{DIAGNOSIS_LOG_PREFIX}{text}\n"}
+        for seconds, text in ((60, "its volume is slow"), (120, "its disk is full"), (900, "a later update"))
+    ]
+    fetch = Mock(side_effect=[log, ClientError({"Error": {"Code": "AccessDenied"}}, "FilterLogEvents")])
+    monkeypatch.setattr(failure_report, "fetch_log_events", fetch)
+    texts = [explain_cancelled_update(account, Mock(id=ROOT_STACK_ID), failures) for _ in range(2)]
+    assert texts == ["Before that, the update had reported that its disk is full", ""]
+    assert fetch.call_args.args[3] == started_at
 
 
 def test_refused_template_is_not_reported_as_a_cancelled_update() -> None:

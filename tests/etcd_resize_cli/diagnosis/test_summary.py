@@ -82,7 +82,7 @@ def test_joining_member_is_no_problem_and_is_named_after_its_instance() -> None:
     changing = build_health_report("degraded", HEALTHY_MEMBER, joining, problems=(unstarted,))
     assert (
         format_headline(changing, status="UPDATE_IN_PROGRESS")
-        == "etcd works, and its members are changing: 1 of 2 members are healthy."
+        == "etcd works, and its members are changing: 1 of 1 voters are healthy, and 1 learner has no vote yet."
     )
     instances = [
         MemberInstance("etcd-1", "10.0.0.5", "i-1", "running"),

@@ -38,8 +38,13 @@ def format_log_line(level: str, message: str, **fields: str) -> str:
             "failed to verify flags: --election-timeout[5ms] is too short",
         ),
         (format_log_line("warn", "apply request took too long", request='key:"a panic b C | c"'), ""),
+        (
+            format_log_line("fatal", "discovery failed", error="cannot fetch cluster info from peer urls")
+            + "\n" + format_log_line("info", "starting etcd server"),
+            "",
+        ),
     ],
-    ids=["help text", "stack trace", "warning before the exit", "no error"],
+    ids=["help text", "stack trace", "warning before the exit", "no error", "error before the join"],
 )  # fmt: skip
 def test_fatal_error_is_the_cause_and_not_the_last_line(
     instance: FakeInstance, log: str, fatal_error: str
@@ -222,3 +227,20 @@ def test_name_of_a_foreign_member_does_not_hide_that_etcd_waits_to_be_added(
     instance.mark_installed()
     instance.set_log(format_log_line("fatal", "discovery failed", error=error))
     assert fetch_status().is_waiting_to_be_added
+
+
+def test_peers_are_lossy_if_a_tenth_of_the_packets_to_them_is_retransmitted(instance: FakeInstance) -> None:
+    own = IDENTITY.address
+    sockets = [
+        f"ESTAB 0 0 {own}:2380 10.78.1.11:40000\n\t cubic segs_out:900 data_segs_out:100 retrans:1/25",
+        f"ESTAB 0 0 {own}:2380 10.78.2.11:40000\n\t cubic bytes_retrans:900 data_segs_out:100 retrans:0/2",
+        f"ESTAB 0 0 {own}:40000 10.78.3.11:2380\n\t cubic data_segs_out:4 retrans:0/2",  # These are too few.
+    ]
+    instance.stub_command("ss", "printf '%s\\n' " + shlex.join(sockets))
+    status = fetch_status()
+    assert (status.inbound_peer_connections, status.lossy_peers) == (None, ()), "etcd does not listen"
+    instance.stub_command(
+        "ss", "printf '%s\\n' " + shlex.join([f"LISTEN 0 1 {own}:2380 0.0.0.0:*", *sockets])
+    )
+    status = fetch_status()
+    assert (status.inbound_peer_connections, status.lossy_peers) == (2, ("10.78.1.11",))

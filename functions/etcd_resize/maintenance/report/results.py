@@ -18,7 +18,6 @@ from etcd_resize.model.membership import (
     Identity,
     Member,
     VoterCheck,
-    format_hex_id,
 )
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
@@ -26,7 +25,7 @@ from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, Snapsh
 from etcd_resize.model.report import ReportedMember
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.comparison import Comparison
-from etcd_resize.planning.health.evidence import MemberEvidence
+from etcd_resize.planning.health.evidence import MemberEvidence, collect_evidence
 
 DAY_SECONDS = 86400.0
 
@@ -145,17 +144,7 @@ class Observations:
         ]
 
     def _get_evidence(self, identity: Identity) -> MemberEvidence:
-        member = self.view.find_member_by_url(identity.peer_url) if self.view else None
-        metrics = self.metrics.get(identity.address)
-        member_id = format_hex_id(member.id) if member else metrics.member_id if metrics else ""
-        return MemberEvidence(
-            identity.name,
-            member_id,
-            health=member.health if member else None,
-            status=self.instance_statuses.get(identity, InstanceStatus()),
-            metrics=metrics,
-            history=self.history.members.get(member_id),
-        )
+        return collect_evidence(identity, self.view, self.instance_statuses, self.metrics, self.history)
 
     @property
     def causes(self) -> list[Problem]:

@@ -95,7 +95,7 @@ def _build_member_entry(member: Member, observed: Observations, view: ClusterVie
         problem = _DATA_GONE_PROBLEM
     highest_applied = max(member.health.raft_index - member.health.pending_entries for member in view.members)
     reported_quotas = (observed.metrics[host].quota for host in member.hosts if host in observed.metrics)
-    quota = managed.quota if managed else next(reported_quotas, None)
+    quota = managed.quota if managed else None if member.is_learner else next(reported_quotas, None)
     image = managed.image if managed else ""
     created, newest = observed.image_creation_times.get(image), observed.newest_image
     return replace(

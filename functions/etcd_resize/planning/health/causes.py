@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from etcd_resize.errors import Problem, shorten_message
+from etcd_resize.errors import Problem, ProblemKind, shorten_message
 from etcd_resize.model.instance_status import (
     FAILED,
     INSTALLING,
@@ -24,7 +24,9 @@ from etcd_resize.model.text import escape_text, format_command
 from etcd_resize.planning.health.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,
+    MIB,
     OPEN_FILES_REMEDY,
+    SLOW_FSYNCS_FOR_WARNING,
     SLOW_VOLUME_REMEDY,
     MemberEvidence,
     describe_memory_kills,
@@ -42,6 +44,10 @@ from etcd_resize.planning.health.load import (
 
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""
+MAX_CONNECT_SECONDS = 10
+"""How long the members may need to connect to an etcd that has started."""
+_NO_MEMORY_ERRORS = ("out of memory", "cannot allocate memory")
+"""The messages of Go and of the operating system for an allocation that has failed."""
 _NO_SPACE_ERROR, _IO_ERROR = "no space left on device", "input/output error"
 """The operating system's messages for a full disk and for a failing one, which etcd and the agent quote."""
 _FULL_DISK_REMEDY = (
@@ -50,17 +56,30 @@ _FULL_DISK_REMEDY = (
 )
 _UNKNOWN_CAUSE = "the cause is unknown"
 CHECK_OPTIONS_REMEDY = "check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
+_NEW_MEMBER_REMEDIES: dict[ProblemKind, str] = {
+    "disk": "increase VolumeSize, or the size of the data volume that BaseUserData mounts",
+    "out-of-memory": "choose an InstanceType that has more memory",
+    "slow-fsync": "try again, which gives it a new volume. If that is slow as well, choose an InstanceType that has"
+    " more EBS bandwidth, or reduce the clients' writes",
+    "cpu": "choose an InstanceType that has more vCPUs and needs no CPU credits, or run fewer programs in BaseUserData",
+}
+_PACKET_LOSS_REMEDY = (
+    "try again, which gives it a new instance. If that loses packets as well, check the network between the subnets"
+    " in SubnetIds, or choose an InstanceType that has more network bandwidth"
+)
 
 
 def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> Iterator[Problem]:
-    """Yield the cause for each member that does not serve, unless the rest of the report already explains it.
+    """Yield the cause for each member that does not serve, and for each learner that something holds up.
 
-    The report already explains lost data, a rejected certificate, and a member that only waits for a quorum.
+    The rest of the report already explains lost data, a rejected certificate, and a member that only waits for a
+    quorum.
     """
-    leader = next(
-        (format_hex_id(member.health.leader) for member in members if member.health and member.is_serving), ""
-    )
+    leader = _find_leader_id(members)
     for member in members:
+        if member.is_learner and (cause := explain_learner(member, members)):
+            yield replace(cause, member=member.name)
+            continue
         has_tls_problem = member.health and member.health.problem.startswith(TLS_PROBLEM_PREFIX)
         if member.is_serving or member.status.data_lost:
             continue
@@ -84,6 +103,8 @@ def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
     if status.rejects_its_options:
         remedy = "correct the option where you have set it, in EtcdOptions or in BaseUserData"
         return Problem("options", f"the etcd of {name} rejects its options: {status.fatal_error}", remedy)
+    if cause := _find_resource_problem(MemberEvidence(name, status=status, is_learner=True)):
+        return replace(_advise_parameter(cause), text=f"{name} cannot start its etcd: {cause.text}")
     return Problem(
         "join",
         f"{name} cannot reach the other members: {status.last_message or 'its etcd has logged nothing'}",
@@ -93,13 +114,92 @@ def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
 
 def explain_failed_start(name: str, status: InstanceStatus) -> Problem:
     """Explain why the etcd of a learner does not start, or keeps exiting."""
-    member = MemberEvidence(name, status=status)
+    member = MemberEvidence(name, status=status, is_learner=True)
     if cause := _find_resource_problem(member):
-        # The rollback deletes the instance, so it is of no use to make room on this volume.
-        return replace(cause, remedy="increase VolumeSize") if cause.kind == "disk" else cause
-    if status.joined and NOT_ADDED_ERROR in status.last_message:
-        return Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
-    return Problem("crash", status.last_message or "it has logged nothing", CHECK_OPTIONS_REMEDY)
+        return _advise_parameter(cause)
+    # Without a fatal error, the last message is an arbitrary line of the log. An old agent reports nothing else.
+    message = status.last_message if status.fatal_error is None or status.fatal_error else ""
+    if message and NOT_ADDED_ERROR not in message:
+        return Problem("crash", message, CHECK_OPTIONS_REMEDY)
+    text = f"{_UNKNOWN_CAUSE}, because it has logged no error since it was added"
+    return Problem(
+        "unknown", text, f"try again, and run this while the member joins: {_format_log_command(member)}"
+    )
+
+
+def explain_learner(learner: MemberEvidence, members: Sequence[MemberEvidence]) -> Problem | None:
+    """Return what keeps a learner from catching up with the leader, or None if the evidence shows nothing.
+
+    A learner serves as soon as it reports its status, so there can be a cause even then. ``members`` should contain
+    the leader, whose side of their connections is evidence, too.
+    """
+    leader_id = _find_leader_id(members)
+    leader = next((member for member in members if member.member_id == leader_id), MemberEvidence(""))
+    # The leader is also unknown if all voters belong to an existing cluster.
+    are_voters_down = not leader_id and any(member.health and not member.is_learner for member in members)
+    slow_fsyncs = learner.recent_slow_fsyncs or 0
+    cause = (
+        _find_cause_on_instance(learner)
+        or _find_lack_of_room_for_database(learner, leader)
+        or (None if are_voters_down else _find_network_problem(learner, leader, leader_id))
+        or (_describe_slow_volume(slow_fsyncs) if slow_fsyncs >= SLOW_FSYNCS_FOR_WARNING else None)
+        or _find_starvation(learner)
+    )
+    return cause and _advise_parameter(cause)
+
+
+def _advise_parameter(cause: Problem) -> Problem:
+    """Return the cause with the remedy for a new member, whose instance a rollback deletes."""
+    return replace(cause, remedy=_NEW_MEMBER_REMEDIES.get(cause.kind, cause.remedy))
+
+
+def _find_leader_id(members: Sequence[MemberEvidence]) -> str:
+    """Return the ID of the leader, or an empty string if no voter serves. A learner serves even without a quorum."""
+    serving = (member.health for member in members if member.is_serving and not member.is_learner)
+    return next((format_hex_id(health.leader) for health in serving if health), "")
+
+
+def _find_lack_of_room_for_database(learner: MemberEvidence, leader: MemberEvidence) -> Problem | None:
+    """Return the problem of a disk that cannot hold the leader's database, or None if nothing shows that.
+
+    etcd deletes what it has received after each failed transfer, so such a disk is full only for moments.
+    """
+    status, size = learner.status, leader.health.db_size if leader.health else 0
+    if learner.is_responding or status.disk_free_bytes is None:
+        return None
+    # Free space alone proves nothing, because it shrinks while the database arrives.
+    if _NO_SPACE_ERROR in status.last_message or (
+        status.disk_free_bytes < size and learner.describe_low_disk()
+    ):
+        free = f"{status.disk_free_bytes // MIB:,} MiB free"
+        return Problem("disk", f"its disk has too little room for the database ({free})")
+    return None
+
+
+def _find_network_problem(learner: MemberEvidence, leader: MemberEvidence, leader_id: str) -> Problem | None:
+    """Return the problem of the network between a learner and the leader, or None if nothing shows one.
+
+    An etcd that has just started, or that is still loading its data, has no connections for reasons of its own.
+    """
+    status, metrics = learner.status, learner.metrics
+    if not status.joined or (status.etcd_uptime_seconds or 0) < MAX_CONNECT_SECONDS:
+        return None
+    if leader.address in status.lossy_peers or learner.address in leader.status.lossy_peers:
+        return Problem(
+            "partition", "the network between it and the leader loses packets", _PACKET_LOSS_REMEDY
+        )
+    if status.inbound_peer_connections == 0:
+        return Problem(
+            "partition", f"no connection reaches its port {PEER_PORT} over the network", NETWORK_REMEDY
+        )
+    is_stalled = leader.address in (status.stalled_peers or ()) or learner.address in (
+        leader.status.stalled_peers or ()
+    )
+    if is_stalled or (
+        metrics and leader_id and leader_id not in {*metrics.connected_peers} - {*metrics.silent_peers}
+    ):
+        return Problem("partition", "the network between it and the leader is broken", NETWORK_REMEDY)
+    return None
 
 
 def _explain_responding_member(
@@ -119,10 +219,14 @@ def _explain_responding_member(
     if excessive_load := describe_excessive_load(member.client_load):
         return Problem("overload", f"it has {excessive_load}", OVERLOAD_REMEDY)
     if slow_fsyncs := member.recent_slow_fsyncs:
-        return Problem(
-            "slow-fsync", f"its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY
-        )
+        return _describe_slow_volume(slow_fsyncs)
     return _find_starvation(member) or Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
+
+
+def _describe_slow_volume(slow_fsyncs: int) -> Problem:
+    return Problem(
+        "slow-fsync", f"its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY
+    )
 
 
 def _find_starvation(member: MemberEvidence) -> Problem | None:
@@ -161,7 +265,7 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
 def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
     """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none."""
     status = member.status
-    error = _quote_fatal_error(status)
+    error = _quote_fatal_error(member)
     if status.stopped:
         return Problem("stopped", "a repair or a restore has stopped etcd")
     if cause := _find_resource_problem(member):
@@ -186,23 +290,21 @@ def _find_resource_problem(member: MemberEvidence) -> Problem | None:
 
     etcd's own error is also quoted, because it may show a second cause.
     """
-    cause, error = (
-        _find_disk_problem(member) or _find_exhausted_resource(member),
-        _quote_fatal_error(member.status),
-    )
+    cause, error = _find_disk_problem(member) or _find_exhausted_resource(member), _quote_fatal_error(member)
     return (
         replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if cause and error else cause
     )
 
 
-def _quote_fatal_error(status: InstanceStatus) -> str:
+def _quote_fatal_error(member: MemberEvidence) -> str:
     """Quote the error with which etcd has exited, or return an empty string if there is none.
 
     An etcd that is killed logs nothing, so the last error can date from before its member was added. That error is
     harmless, and is ignored.
     """
+    status = member.status
     error = status.fatal_error or ""
-    is_outdated = NOT_ADDED_ERROR in error and (status.joined or status.memory_kills)
+    is_outdated = NOT_ADDED_ERROR in error and (member.is_learner or status.joined or status.memory_kills)
     return _quote(error) if error and not is_outdated else ""
 
 
@@ -220,10 +322,12 @@ def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
             f"etcd uses {open_files}, and keeps {RESERVED_FILES} for its own files",
             OPEN_FILES_REMEDY,
         )
+    if any(error in (status.fatal_error or "") for error in _NO_MEMORY_ERRORS):
+        return Problem("out-of-memory", "the instance has too little memory", MEMORY_REMEDY)
     # An earlier kill does not explain an etcd that has since run for long, or has exited with an error of its own.
     if (
         status.memory_kills
-        and not _quote_fatal_error(status)
+        and not _quote_fatal_error(member)
         and (status.etcd_uptime_seconds or 0) < MAX_STARTUP_SECONDS
     ):
         return Problem("out-of-memory", describe_memory_kills(status.memory_kills), MEMORY_REMEDY)
@@ -287,7 +391,11 @@ def find_partition(links: PeerLinks | None) -> Problem | None:
 
 
 def _suggest_log(member: MemberEvidence) -> str:
-    return f"etcd-resize logs {format_command(member.name)} shows what etcd has logged"
+    return f"{_format_log_command(member)} shows what etcd has logged"
+
+
+def _format_log_command(member: MemberEvidence) -> str:
+    return f"etcd-resize logs {format_command(member.name)}"
 
 
 def _quote(message: str) -> str:

@@ -5,16 +5,16 @@ This module does no I/O. The module ``causes`` explains members that are not hea
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
-from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.health_history import HealthHistory, MemberHistory
 from etcd_resize.model.instance_status import DATABASE_FILE, WAL_FILES, InstanceStatus
 from etcd_resize.model.load import ClientLoad
 from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
-from etcd_resize.model.membership import Health
+from etcd_resize.model.membership import ClusterView, Health, Identity, format_hex_id
 from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.load import (
@@ -53,6 +53,8 @@ class MemberEvidence:
     status: InstanceStatus = field(default_factory=InstanceStatus)
     metrics: MemberMetrics | None = None
     history: MemberHistory | None = None
+    address: str = ""
+    is_learner: bool = False
 
     @property
     def is_responding(self) -> bool:
@@ -130,6 +132,29 @@ class MemberEvidence:
         return f"{used:,} of its {limit:,} file descriptors" if is_running_out_of_files(used, limit) else ""
 
 
+def collect_evidence(
+    identity: Identity,
+    view: ClusterView | None,
+    statuses: Mapping[Identity, InstanceStatus],
+    metrics_by_address: Mapping[str, MemberMetrics],
+    history: HealthHistory,
+) -> MemberEvidence:
+    """Collect what an examination of the cluster has found out about one of the stack's members."""
+    member = view.find_member_by_url(identity.peer_url) if view else None
+    metrics = metrics_by_address.get(identity.address)
+    member_id = format_hex_id(member.id) if member else metrics.member_id if metrics else ""
+    return MemberEvidence(
+        identity.name,
+        member_id,
+        health=member.health if member else None,
+        status=statuses.get(identity, InstanceStatus()),
+        metrics=metrics,
+        history=history.members.get(member_id) or history.learners.get(member_id),
+        address=identity.address,
+        is_learner=bool(member and member.is_learner),
+    )
+
+
 def is_disk_full(status: InstanceStatus) -> bool:
     """Return whether an agent reports that the disk with etcd's data has too little room for etcd to run."""
     free = status.disk_free_bytes
@@ -174,7 +199,8 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
                 member=member.member_id,
             )
     for member in serving:
-        yield from _find_resource_warnings(member)
+        if not member.is_learner:  # The module ``causes`` reports the same about a learner.
+            yield from _find_resource_warnings(member)
 
 
 def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:

@@ -56,7 +56,7 @@ def build_links_from_metrics(
     The metrics are the last reading of a health check, so a member without them may have exited since it responded.
     None of its links counts as broken, and it counts as down if the measured members have all lost it.
     """
-    metrics_by_id = {figures.member_id: figures for figures in metrics}
+    metrics_by_id = {figures.member_id: figures for figures in metrics if figures.member_id in names}
     if metrics_by_id:
         connected = {peer for figures in metrics_by_id.values() for peer in figures.connected_peers}
         responding = [member for member in responding if member in metrics_by_id or member in connected]
@@ -90,8 +90,9 @@ def mark_silent_peers(
     if view is None or view.leader is None:
         return later
     leader = format_hex_id(view.leader.id)
+    # A learner counts as serving as soon as it reports its status, which needs no contact with the leader.
     is_serving = any(
-        format_hex_id(member.id) == later.member_id and member.health.serving for member in view.members
+        format_hex_id(member.id) == later.member_id and member.health.serving for member in view.voters
     )
     if (
         is_serving

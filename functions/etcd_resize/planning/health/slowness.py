@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Role
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment
 from etcd_resize.planning.health.evidence import (
     SLOW_FSYNCS_FOR_WARNING,
     SLOW_VOLUME_REMEDY,
@@ -49,9 +49,9 @@ class Slowness:
 
 
 def assess_slowness(assessment: Assessment) -> Slowness:
-    """Find the members whose requests take too long, and decide which of them are at fault."""
+    """Find the voters whose requests take too long, and decide which of them are at fault."""
     report, leader = assessment.report, assessment.leader
-    responding = [member for member in assessment.members if member.is_responding]
+    responding = [voter for voter in assessment.voters if voter.is_responding]
     followers = [member for member in responding if member != leader]
     better = [member for member in followers if not is_short_of_resources(member)]
     if not report.has_quorum:
@@ -74,9 +74,7 @@ def assess_slowness(assessment: Assessment) -> Slowness:
 
     delayed = [member for member in followers if has_slow_read(member) or _has_failed_write(member)]
     waiting, unexplained = list[AssessedMember](), list[AssessedMember]()
-    has_fast_follower = any(
-        member.is_serving and member.role == Role.VOTER and member not in delayed for member in followers
-    )
+    has_fast_follower = any(member.is_serving and member not in delayed for member in followers)
     # A silent leader that serves a follower in time is only hidden from the functions, and delays nobody.
     is_leader_hidden = leader and not leader.is_responding and has_fast_follower
     if leader and not is_leader_hidden and (not leader.is_serving or has_slow_read(leader)):

@@ -56,9 +56,17 @@ def update_history(
 
     ``links`` is None if no member has responded. The history of another cluster, as it was before a restore, is
     discarded. ``restarted`` has the IDs of the members that were just restarted on purpose, which get no new dropout.
+    A learner gets none either, because a restart is a normal part of its join.
     """
     known = previous.members if previous.cluster_id == cluster_id else {}
     metrics_by_id = {figures.member_id: figures for figures in metrics}
+    learners = {
+        member: _record_counters(
+            previous.learners.get(member, MemberHistory()), now, metrics_by_id.pop(member)
+        )
+        for member in [*metrics_by_id]
+        if links and member not in links.voters
+    }
     members = {}
     for member in links.voters if links else known:
         is_reachable = bool(links and member in links.responding)
@@ -75,7 +83,7 @@ def update_history(
             dropouts=tuple(time for time in dropouts if now - time < DROPOUT_WINDOW_SECONDS),
         )
     links_broken_since = (previous.links_broken_since or now) if links and links.broken else None
-    return HealthHistory(cluster_id, members, links_broken_since)
+    return HealthHistory(cluster_id, members, links_broken_since, learners=learners)
 
 
 def _has_dropped_out(

@@ -88,3 +88,14 @@ def test_outages_that_close_no_connection_show_in_the_leader_changes() -> None:
         ]
         history = update_history(history, 60.0 * minute, 7, ALL_LINKED, metrics)
     assert count_dropouts(history) == [0, 0, 3]
+
+
+def test_slow_fsyncs_of_a_learner_are_counted_but_its_restarts_are_no_dropouts() -> None:
+    history = HealthHistory()
+    for minute in range(5):
+        now = 60.0 * minute
+        learner = MemberMetrics("4", started_at=now, slow_fsyncs=2, leader_changes=1)
+        history = update_history(history, now, 7, ALL_LINKED, [learner])
+    assert sum(count for _, count in history.learners["4"].new_slow_fsyncs) == 10
+    assert count_unstable_members(history, ALL_LINKED, now) == 0
+    assert "4" not in history.members

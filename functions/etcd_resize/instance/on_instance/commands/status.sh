@@ -260,5 +260,6 @@ print_log_evidence
 print_disk_evidence
 print_unit_evidence
 print_stalled_peers /proc/net/tcp
+print_peer_connections
 print_certificates
 echo end

@@ -73,6 +73,9 @@ function explains_exit(line) {
 
 /ready to serve/ { cause = "" }
 
+# etcd starts its server only after it has been added, so the errors of its attempts to join are outdated.
+/starting (etcd )?server/ && cause ~ /member count is unequal|cannot fetch cluster info/ { cause = "" }
+
 # "execute job failed" only repeats the panic before it.
 (is_logged_as_fatal($0) && !/execute job failed/) || explains_exit($0) { cause = $0 }
 

@@ -1,4 +1,4 @@
-# Find the programs that listen on etcd's ports, and the peers whose connections have stalled.
+# Find the programs that listen on etcd's ports, and the peers whose connections have stalled or lose packets.
 
 # shellcheck disable=SC2034 # The scripts that source this file use its variables.
 CLIENT_PORT=2379 PEER_PORT=2380 METRICS_PORT=2381
@@ -47,4 +47,24 @@ print_stalled_peers() {
             if (parse_address($2) == local_address && !seen[parse_address($3)]++) peers = peers " " parse_address($3)
         }
         END { print "stalled-peers " substr(peers, 2) }' "$1"
+}
+
+# Print how many connections have reached the peer port, and the peers to which many packets had to be sent again.
+#
+# Nothing is printed unless ss shows that etcd listens. ss prints the counters of a socket on a second line.
+print_peer_connections() {
+    ss -Hatin "src $ADDRESS and ( sport = :$PEER_PORT or dport = :$PEER_PORT )" 2>/dev/null | awk -v port="$PEER_PORT" '
+        function get_counter(prefix) { return match($0, prefix "[0-9]+") ? get_last_number(substr($0, RSTART, RLENGTH)) : 0 }
+        function get_last_number(text) { sub(/.*[^0-9]/, "", text); return text + 0 }
+        # A congested link loses a few percent of its packets at most.
+        BEGIN { MIN_SEGMENTS = 50; MIN_LOST_FRACTION = 0.1 }
+        $1 == "LISTEN" { is_listening = 1; next }
+        /^[A-Z]/ { inbound += get_last_number($4) == port; peer = $5; sub(/:[0-9]+$/, "", peer) }
+        { sent[peer] += get_counter(" data_segs_out:"); lost[peer] += get_counter(" retrans:[0-9]+/") }
+        END {
+            if (!is_listening) exit
+            for (peer in sent) if (sent[peer] >= MIN_SEGMENTS && lost[peer] >= MIN_LOST_FRACTION * sent[peer]) peers = peers " " peer
+            print "inbound-peer-connections " inbound + 0
+            print "lossy-peers " substr(peers, 2)
+        }'
 }
