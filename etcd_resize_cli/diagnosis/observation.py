@@ -146,6 +146,7 @@ def observe_cluster(
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
         name=stack.name,
+        recently_serving={member.id for report in reports for member in report.members if member.healthy},
         recorded_version=stack.outputs.get("EtcdVersion", ""),
         foreign_instances=[instance for instance in instances if not instance.is_own],
         failed_resources=[

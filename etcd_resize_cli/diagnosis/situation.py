@@ -74,6 +74,8 @@ class Situation:
     """The failure that the console of each silent instance shows, by the name of its member."""
     recorded_version: str = ""
     """The stack's output ``EtcdVersion``, which a rollback can leave older than the version that the members run."""
+    recently_serving: Collection[str] = ()
+    """The IDs of the members that have served in any health report of this observation, which repeats a slow one."""
 
     @property
     def displayed_instances(self) -> list[MemberInstance]:

@@ -17,7 +17,7 @@ from etcd_resize.planning.health.assessment import (
     join_names,
 )
 from etcd_resize.planning.health.load import describe_excessive_load
-from etcd_resize.planning.health.slowness import describe_slowness
+from etcd_resize.planning.health.slowness import describe_slowness, is_short_of_resources
 from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
 from etcd_resize_cli.diagnosis import sizing
@@ -36,6 +36,10 @@ KINDS_THAT_NEED_REPLACEMENT = {"disk", "port", "crash", "out-of-memory", "partit
 RECENT_RESTART_RANGE_SECONDS = (240.0, 3600.0)
 """If a member is down although its instance was restarted within this range of time ago, another restart will not
 help."""
+UNPROVEN_SLOWNESS_REMEDY = (
+    "that does not prove a fault of its instance, because a request also waits for the network and for other members."
+    " Run etcd-resize status again in a minute (docs/incidents/overloaded-member.md)"
+)
 
 
 def check_causes(situation: Situation) -> Iterator[Finding]:
@@ -311,14 +315,19 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
     if not situation.report.has_quorum:
         return
     slow = [member for member in slowness.slow if not (slowness.successor and member == leader)]
+    unproven = [member for member in slow if _may_be_sound(member, situation)]
     # The clients of an overloaded member would move on to its replacement.
     names = tuple(
         member.name
         for member in slow
-        if member.is_wanted and not describe_excessive_load(member.figures.client_load)
+        if member.is_wanted
+        and member not in unproven
+        and not describe_excessive_load(member.figures.client_load)
     )
     for member in slow:
         cause, remedy = describe_slowness(member)
+        if member in unproven and not describe_excessive_load(member.figures.client_load):
+            remedy = UNPROVEN_SLOWNESS_REMEDY
         actions = (Replace(names),) if member.name in names else ()
         yield Finding(
             "slow", f"{member.name} responds too slowly, {cause}", remedy, actions, members=(member.name,)
@@ -332,6 +341,13 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
             f" etcd-resize logs {format_command(leader.name)}",
             members=tuple(member.name for member in slowness.unexplained),
         )
+
+
+def _may_be_sound(member: AssessedMember, situation: Situation) -> bool:
+    """Return whether a slow member serves, at least at times, and nothing but its delay points to its instance."""
+    return (member.is_serving or member.id in situation.recently_serving) and not is_short_of_resources(
+        member
+    )
 
 
 def check_join_obstacles(situation: Situation) -> Iterator[Finding]:

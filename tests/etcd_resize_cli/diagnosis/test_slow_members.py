@@ -11,6 +11,7 @@ from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
 from tests.support.fakes.health_reports import (
     SLOW_READ,
     UNREACHABLE,
@@ -30,7 +31,7 @@ def test_slow_leader_steps_down_before_it_is_replaced() -> None:
     (problem,) = diagnose_problems(parse_situation(build_report(SLOW_READ, SLOW_READ, SLOW_READ)))
     assert problem.text.startswith("etcd-1 responds too slowly")
     assert problem.command == "etcd-resize repair"
-    afterwards = build_report(SLOW_READ | {"leader": False}, {"leader": True}, {})
+    afterwards = build_report(SLOW_READ | {"leader": False}, {"leader": True}, {}, slow_volumes="1")
     assert get_recommended_command(afterwards) == "etcd-resize replace etcd-1"
 
 
@@ -57,7 +58,7 @@ def test_slow_leader_does_not_step_down_for_a_corrupt_member(
 @pytest.mark.parametrize(
     "report",
     [
-        pytest.param(build_report(SLOW_READ) | {"managed": []}, id="no other member"),
+        pytest.param(build_report(SLOW_READ, slow_volumes="1") | {"managed": []}, id="no other member"),
         pytest.param(
             build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes="123"), id="all volumes slow"
         ),
@@ -145,7 +146,7 @@ def test_no_member_is_blamed_if_all_followers_are_delayed_and_the_leader_may_be_
 @pytest.mark.parametrize(
     ("report", "names"),
     [
-        (build_report({}, SLOW_READ, READ_TIMEOUT, leader_evidence={"slow_fsyncs": 0}), "etcd-2 etcd-3"),
+        (build_report({}, SLOW_READ, READ_TIMEOUT, leader_evidence={"slow_fsyncs": 0}), "etcd-3"),
         (build_report({}, SLOW_READ, READ_TIMEOUT, slow_volumes="23"), "etcd-2 etcd-3"),
         (build_report({}, SLOW_READ, READ_TIMEOUT, slow_volumes="3"), "etcd-3"),
         (build_report({}, {}, READ_TIMEOUT), "etcd-3"),
@@ -153,6 +154,15 @@ def test_no_member_is_blamed_if_all_followers_are_delayed_and_the_leader_may_be_
 )
 def test_followers_are_replaced_if_evidence_points_to_them(report: dict[str, Any], names: str) -> None:
     assert get_recommended_command(report) == f"etcd-resize replace {names}"
+
+
+@pytest.mark.parametrize("follower", [SLOW_READ, READ_TIMEOUT])
+def test_member_that_serves_is_not_replaced_for_a_slow_read_alone(follower: dict[str, Any]) -> None:
+    """A leader that loses packets delays each follower now and then."""
+    report = build_report({}, {}, follower, leader_evidence={"slow_fsyncs": 0})
+    (finding,) = diagnose_problems(parse_situation(report, recently_serving={"3"}))
+    assert (finding.kind, finding.command) == ("slow", "")
+    assert "does not prove a fault of its instance" in finding.remedy
 
 
 @pytest.mark.parametrize("leader", [{}, WRITE_TIMEOUT, READ_TIMEOUT | {"version": ""}])
@@ -167,7 +177,10 @@ def test_delayed_followers_are_checked_again_whoever_is_at_fault(
     monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
     for module in ("members", "survey", "outdated_role", "monitoring", "resource_inventory"):
         monkeypatch.setattr(observation, module, MagicMock())
+    situation = Mock(side_effect=Situation)
+    monkeypatch.setattr(observation, "Situation", situation)
     observation.observe_cluster(Mock(), Mock(is_changing=False, parameters={}))
+    assert situation.call_args.kwargs["recently_serving"] == {"1", "2", "3"}
     assert fetch_report.call_count == 3
 
 
