@@ -129,7 +129,7 @@ def check_restartable_members(situation: Situation) -> Iterator[Finding]:
 def _list_down_members(situation: Situation) -> list[AssessedMember]:
     """Return the stack's members that etcd lists, and that do not serve for a reason of their own.
 
-    Members that are slow, joining or waiting for a quorum are left out.
+    Members that are slow, joining, waiting for a quorum or only in need of a new certificate are left out.
     A member that should have left counts only while the quorum may need it.
     """
     needs_all = judge_removal(situation.assessment, situation.assessment.unhealthy_voters).is_unsafe
@@ -141,6 +141,7 @@ def _list_down_members(situation: Situation) -> list[AssessedMember]:
         and (member.is_wanted or needs_all or situation.is_changing)
         and not (member.is_serving or member in situation.slowness.delayed)
         and not (situation.is_changing and member.role == Role.LEARNER)
+        and not (member.cause and member.cause.kind == "certificate")
         and (situation.report.has_quorum or member.cause or not member.is_responding)
     ]
 

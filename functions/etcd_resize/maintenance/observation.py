@@ -7,11 +7,12 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
+from etcd_resize.certificates.authority import parse_certificate_expiry
 from etcd_resize.engine.comparison import compare_and_confirm
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.maintenance.report.results import Observations, Topic
+from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput
@@ -37,10 +38,26 @@ def observe_members(stack: Stack, observed: Observations, key: str) -> Observati
     if not observed.instance_statuses:
         identities = [managed.identity for managed in observed.state.members]
         observed = replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
+    observed = _add_expiry_of_unprobed_certificates(observed)
     if observed.links is None:
         return observed
     links = add_agent_reports(observed.links, observed.metrics, observed.instance_statuses, observed.now)
     return replace(observed, links=links, view=observed.view and replace(observed.view, links=links))
+
+
+def _add_expiry_of_unprobed_certificates(observed: Observations) -> Observations:
+    """Return a copy of the observations with the expiry of each certificate that only the member's agent has shown.
+
+    The probe of a member cannot report an expired certificate, because its handshake fails.
+    """
+    statuses = dict(observed.instance_statuses)
+    for identity, status in observed.instance_statuses.items():
+        member = observed.view.find_member_by_url(identity.peer_url) if observed.view else None
+        voter_test = observed.voter_tests.get(member.id) if member else None
+        is_probed = voter_test and voter_test.certificate_expiry is not None
+        if not is_probed and (expiry := parse_certificate_expiry(status.certificate)):
+            statuses[identity] = replace(status, certificate_days=(expiry - observed.now) / DAY_SECONDS)
+    return replace(observed, instance_statuses=statuses)
 
 
 def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:

@@ -119,6 +119,8 @@ class InstanceStatus:
     max_open_files: int | None = None
     cpu: CpuSample | None = None
     """How scarce the CPU is. The health check asks for this separately, and only after a slow response."""
+    certificate_days: float | None = None
+    """The days until ``certificate`` expires. The health check adds this if it cannot read the expiry from etcd."""
     stalled_peers: tuple[str, ...] | None = None
     """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
     inbound_peer_connections: int | None = None

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.health_history import MemberHistory
@@ -356,3 +357,15 @@ def test_report_names_the_members_whose_agents_cannot_see_dropped_packets(world:
     world.agent_answers = {"etcd-1": {"stalled_peers": ()}, "etcd-2": {"stalled_peers": ()}}
     links = serialize_report(world.build_health_report())["links"]
     assert [links["names"][member] for member in links["unwatched"]] == ["etcd-3"]
+
+
+@pytest.mark.parametrize("numbers", [(2,), (1, 2, 3)])
+def test_expired_certificate_of_a_silent_member_is_named_and_renewed(numbers: tuple[int, ...]) -> None:
+    world = MonitoredStack(settings={"Tls": "on"})
+    signed_at = world.clock.now - (pki.CERTIFICATE_VALIDITY_DAYS + 1) * 86400
+    expired = pki.issue_client_certificate(pki.create_ca("etcd", signed_at), pki.FUNCTION_SUBJECT, signed_at)
+    world.stop_etcd(*numbers, certificate=expired.certificate, etcd_uptime_seconds=60)
+    text, command = run_status(world)
+    assert "the certificate of etcd-2 has expired" in text
+    assert command == REPAIR
+    assert world.collect_cluster_metrics()["CertificateDays"] < 0

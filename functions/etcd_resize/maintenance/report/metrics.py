@@ -102,6 +102,7 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
         yield Metric("LagEntries", "Count", max(member.lag for member in members))
     lifetimes = [
         *(member.certificate_days for member in members),
+        *(member.status.certificate_days for member in observed.evidence),
         get_days_until_function_certificate_expires(observed),
     ]
     if isinstance(observed.clients, ClientRegistry):

@@ -57,13 +57,16 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     lifetimes = {
         f"the certificate of {member.label}": entry.certificate_days for member, entry in members.items()
     }
+    lifetimes |= {
+        f"the certificate of {member.name}": member.status.certificate_days for member in observed.evidence
+    }
     for name, days in {
         "the function's certificate": get_days_until_function_certificate_expires(observed),
         **lifetimes,
     }.items():
         # Provider renews certificates two years before they expire.
         if days is not None and days < CERTIFICATE_WARNING_DAYS:
-            text = f"{name} ends in {days:.0f} days, and was not renewed"
+            text = f"{name} {f'ends in {days:.0f} days' if days > 0 else 'has expired'}, and was not renewed"
             remedy = "see the log of Provider" + (", or replace the member" if name in lifetimes else "")
             yield Problem("certificate", text, remedy, REPAIR_COMMAND)
     yield from _find_client_certificate_warnings(members, observed)

@@ -282,7 +282,9 @@ def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
         return Problem("crash", f"etcd has exited with {error}", remedy)
     if status.state == FAILED:
         return Problem("crash", f"its installation has failed with {_quote(status.last_message)}")
-    return None
+    has_expired = status.certificate_days is not None and status.certificate_days <= 0
+    expiry = Problem("certificate", "its certificate has expired", "a restart does not renew it")
+    return expiry if has_expired else None
 
 
 def _find_resource_problem(member: MemberEvidence) -> Problem | None:
