@@ -171,7 +171,7 @@ class Scenario:
         patch.setattr(cluster_repair, "poll_until", lambda condition, _: condition())
         patch.setattr(
             cluster_repair,
-            "_delete_orphaned_instances_and_their_stacks",
+            "delete_orphaned_instances_and_their_stacks",
             lambda _, __, ids: [*map(world.destroy, ids)],
         )
         patch.setattr(procedure, "poll_until", lambda condition, _: condition())
