@@ -7,6 +7,8 @@ import sys
 
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import BOUNDARY_PARAMETER
+from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.deployment import preflight, service_roles
 from etcd_resize_cli.subcommands.options import add_vpc_argument
 
@@ -33,7 +35,19 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         account, name, arguments.vpc, arguments.instance_type
     )
     notes += preflight.collect_preflight_warnings(account, name, defaults)
-    print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
     defaults |= service_roles.get_missing_role_parameters(account, name)
+    if BOUNDARY_PARAMETER not in defaults:
+        notes.append(_explain_omitted_boundary(account, name))
+    print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
     print(*(f"{key}={value}" for key, value in defaults.items()))
     return 0
+
+
+def _explain_omitted_boundary(account: Account, name: str) -> str:
+    """Return why the output has no permissions boundary, without which a service role cannot create a stack."""
+    if (stack := find_stack(account, name)) and stack.was_created:
+        return (
+            f"Note: {BOUNDARY_PARAMETER} is left out, because the stack {name} exists, and keeps its own parameters."
+            " For a new stack, add --stack with its name."
+        )
+    return f"Note: {BOUNDARY_PARAMETER} is left out, because no service role was found for the stack {name}."

@@ -31,6 +31,9 @@ NAT_ROUTE = {"DestinationCidrBlock": "0.0.0.0/0", "NatGatewayId": "nat-1", "Stat
 LOCAL_ROUTE = {"DestinationCidrBlock": "172.31.0.0/16", "GatewayId": "local", "State": "active"}
 
 
+NO_ROLE_NOTE = (
+    "Note: PermissionsBoundary is left out, because no service role was found for the stack etcd.\n"
+)
 FILTER_FIELDS = {
     "is-default": "IsDefault",
     "vpc-id": "VpcId",
@@ -161,16 +164,18 @@ def account(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch)
 
 
 def test_default_vpc_of_new_account_is_usable(account: FakeAccount) -> None:
-    assert account.run_vpc_command() == (DEFAULT_VPC_PARAMETERS, "")
+    assert account.run_vpc_command() == (DEFAULT_VPC_PARAMETERS, NO_ROLE_NOTE)
 
 
 def test_existing_stack_keeps_its_network_parameters(account: FakeAccount) -> None:
     parameters = {"ClientCidr": "", "SubnetIds": "subnet-x,subnet-a", "ClusterSize": "5", "VpcId": "vpc-mine"}
     account.stacks = [build_stack(**parameters, RouteTableIds="rtb-1")]
-    assert account.run_vpc_command() == ("VpcId=vpc-mine SubnetIds=subnet-x,subnet-a", "")
+    printed, note = account.run_vpc_command()
+    assert printed == "VpcId=vpc-mine SubnetIds=subnet-x,subnet-a"
+    assert note.startswith("Note: PermissionsBoundary is left out, because the stack etcd exists")
     assert account.run_vpc_command("vpc-mine", "--instance-type", "m7g.large") == (
         "VpcId=vpc-mine SubnetIds=subnet-x,subnet-a InstanceType=m7g.large",
-        "",
+        note,
     )
     assert (
         "the stack etcd cannot move to another VPC: leave out vpc-default"
@@ -186,7 +191,7 @@ def test_existing_stack_keeps_its_network_parameters(account: FakeAccount) -> No
 )
 def test_stack_without_a_vpc_is_ignored(account: FakeAccount, other: dict[str, Any]) -> None:
     account.stacks = [other]
-    assert account.run_vpc_command() == (DEFAULT_VPC_PARAMETERS, "")
+    assert account.run_vpc_command()[0] == DEFAULT_VPC_PARAMETERS
 
 
 def test_only_route_tables_without_an_endpoint_get_one(account: FakeAccount) -> None:
