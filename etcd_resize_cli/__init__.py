@@ -12,5 +12,5 @@ Each package imports only the packages below it, which import-linter enforces:
     diagnosis             observe a cluster without changing it, and choose the next command
     compatibility         support the stacks of earlier releases
     cloud                 call AWS
-    samconfig             read sam's configuration file
+    samconfig             read and complete sam's configuration file
 """

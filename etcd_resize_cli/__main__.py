@@ -52,7 +52,7 @@ RECORDED_COMMANDS = {
 """The commands that ``status`` can suggest. Their runs are recorded in the command history."""
 COMMANDS_WITHOUT_STACK = {"list", "role", "user_data"}
 """The commands that do not act on one cluster."""
-VERBATIM_COMMANDS = {"connect", "terraform", "user_data", "vpc"}
+VERBATIM_COMMANDS = {"connect", "samconfig", "terraform", "user_data", "vpc"}
 """The commands whose standard output is input for another program, and has no text from etcd. It is not escaped."""
 DATA_COMMANDS = {*VERBATIM_COMMANDS, "list", "logs", "role"}
 DATA_OPTIONS = ("json", "parameters", "by_prefix", "prefix", "list")
@@ -144,6 +144,7 @@ def build_parser() -> SuggestingParser:
     command("defragment", "defragment the database of each member")
     command("delete", "delete the cluster; its snapshots stay")
     command("vpc", "print the parameters of a VPC for a new cluster")
+    command("samconfig", "print the stack's environment for sam, or save it in samconfig.toml")
     command("terraform", "upload the release, and print the stack's configuration for Terraform")
     command("role", "create or update a service role, with which CloudFormation changes stacks")
     command("user-data", "print the UserData that an instance would get; this works offline")
@@ -227,7 +228,8 @@ def _run_command_and_report_errors(
     denials.reset()
     try:
         needs_stack = arguments.command not in COMMANDS_WITHOUT_STACK
-        arguments = selection.resolve_global_options(arguments, needs_stack=needs_stack)
+        if not (arguments.command == "samconfig" and selection.chooses_new_environment(arguments)):
+            arguments = selection.resolve_global_options(arguments, needs_stack=needs_stack)
         _install_output_filters(arguments, output_context)
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")

@@ -1,1 +1,1 @@
-"""Read sam's configuration file, so that the command and ``sam deploy`` agree about a stack. Never write to it."""
+"""Read and complete sam's configuration file, so that the command and ``sam deploy`` agree about a stack."""

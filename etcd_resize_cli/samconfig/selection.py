@@ -43,6 +43,23 @@ def read_chosen_environment(arguments: Namespace) -> Environment | None:
     return environments[name]
 
 
+def get_environment_location(arguments: Namespace) -> tuple[Path, str]:
+    """Return the file and the name of the environment that sam would use with these options. Neither need exist."""
+    file = getattr(arguments, "config_file", None) or find_default_file() or "samconfig.toml"
+    return Path(file), getattr(arguments, "config_env", DEFAULT_ENVIRONMENT)
+
+
+def find_environment(arguments: Namespace) -> Environment | None:
+    """Return the environment that sam would use with these options, or None if it does not exist."""
+    file, name = get_environment_location(arguments)
+    return read_environments(file).get(name) if file.exists() else None
+
+
+def chooses_new_environment(arguments: Namespace) -> bool:
+    """Return whether the command line chooses an environment that does not exist yet."""
+    return ("config_env" in arguments or "config_file" in arguments) and find_environment(arguments) is None
+
+
 def resolve_global_options(arguments: Namespace, *, needs_stack: bool) -> Namespace:
     """Return the arguments with the stack, region and profile of the chosen environment. Options take precedence."""
     if (environment := read_chosen_environment(arguments)) is None:
@@ -71,7 +88,7 @@ def find_environments_of_stack(arguments: Namespace, stack: str, region: str) ->
         return [chosen]
     environments = read_environments(chosen.file).values() if chosen else _read_default_file()
     candidates = [entry for entry in environments if _names_stack(entry, stack, region)]
-    profile = _get_profile(arguments)
+    profile = get_profile(arguments)
     return [entry for entry in candidates if entry.get_text("profile") in {"", profile}] or candidates
 
 
@@ -88,7 +105,7 @@ def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str
             entry
             for entry in named
             if not _names_stack(entry, stack, region)
-            or entry.get_text("profile") not in {"", _get_profile(arguments)}
+            or entry.get_text("profile") not in {"", get_profile(arguments)}
         ]
         if "stack" in arguments:
             is_named = len(others) < len(named)
@@ -113,7 +130,8 @@ def _names_stack(environment: Environment, stack: str, region: str) -> bool:
     return environment.get_text("stack_name") == stack and environment.get_text("region") in {"", region}
 
 
-def _get_profile(arguments: Namespace) -> str:
+def get_profile(arguments: Namespace) -> str:
+    """Return the name of the AWS profile that the command uses."""
     return getattr(arguments, "profile", "") or os.environ.get("AWS_PROFILE") or "default"
 
 

@@ -1,0 +1,141 @@
+"""Render an environment of a samconfig file, or add its missing settings to a file without losing a comment."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import tomlkit
+import yaml
+from tomlkit.exceptions import TOMLKitError
+
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment
+
+Settings = Mapping[str, str | bool | list[str]]
+
+FORMAT_VERSION = 0.1
+"""The value of the key ``version``, without which sam rejects a file."""
+
+
+def format_tags(tags: Mapping[str, str]) -> list[str]:
+    """Return the items of a ``tags`` list. Raise CommandError if sam has no notation for one of the tags."""
+    return [_format_tag(name, value) for name, value in tags.items()]
+
+
+def _format_tag(name: str, value: str) -> str:
+    for item in (f"{name}={value}", f'"{name}"="{value}"'):
+        with suppress(ValueError):
+            if values.parse_tags([item]) == {name: value}:
+                return item
+    raise CommandError(
+        f"sam cannot read the tag {name!r} with the value {value!r}, and would change or remove it: choose a name and"
+        " a value without equals signs and quotes"
+    )
+
+
+def render_environment(file: Path, name: str, settings: Settings) -> str:
+    """Return a complete samconfig document with one environment, in the format of ``file``."""
+    if file.suffix == ".toml":
+        return _add_settings("", name, settings)
+    document = {"version": FORMAT_VERSION, name: {"deploy": {"parameters": dict(settings)}}}
+    return yaml.safe_dump(document, sort_keys=False, allow_unicode=True)
+
+
+def require_same_target(environment: Environment, target: Mapping[str, str]) -> None:
+    """Raise CommandError if a section of the environment names another stack, region or profile than ``target``."""
+    for section in SECTIONS:
+        for key, wanted in target.items():
+            if (found := environment.sections[section].get(key)) and found != wanted:
+                raise CommandError(
+                    f"nothing was saved, because [{environment.name}.{section}.parameters] of {environment.file} has"
+                    f" {key} = {found!r}, and not {wanted!r}. Add --config-env with a new name to save another"
+                    f" environment. To complete this one, use only --config-env {environment.name}"
+                )
+
+
+def select_changes(environment: Environment | None, settings: Settings) -> Settings:
+    """Return the settings that the environment lacks, and ``resolve_s3`` if a new bucket requires turning it off."""
+    present = _merge_sections(environment)
+    changes = {key: value for key, value in settings.items() if key not in present}
+    # sam rejects an environment that has both a bucket and resolve_s3.
+    if present.get("s3_bucket"):
+        changes.pop("resolve_s3", None)
+    elif "s3_bucket" in changes and present.get("resolve_s3"):
+        changes["resolve_s3"] = False
+    return changes
+
+
+def describe_kept_settings(environment: Environment, settings: Settings) -> Iterator[str]:
+    """Yield a warning for each setting of the environment that lacks a part of the value in ``settings``."""
+    parsers: dict[str, Callable[[object], list[str]]] = {
+        OVERRIDES_KEY: lambda setting: _format_pairs(values.parse_overrides(setting)),
+        "tags": lambda setting: _format_pairs(values.parse_tags(setting)),
+        **dict.fromkeys(("role_arn", "s3_bucket", "notification_arns"), values.parse_words),
+    }
+    for key, parse in parsers.items():
+        if key not in settings or key not in _merge_sections(environment):
+            continue
+        try:
+            kept = environment.parse_setting(key, parse)
+        except CommandError as error:
+            yield f"Warning: {error}"
+            continue
+        if missing := [item for item in parse(settings[key]) if item not in kept]:
+            yield f"Warning: {environment.describe_location(key)} was kept, although it lacks {' '.join(missing)}"
+
+
+def save_settings(file: Path, name: str, changes: Settings) -> None:
+    """Write settings into an environment of a TOML file, which need not exist.
+
+    The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved.
+    """
+    path = file.resolve()
+    content = path.read_bytes() if path.exists() else b""
+    try:
+        text = _add_settings(content.decode().replace("\r\n", "\n"), name, changes)
+    except (TOMLKitError, ValueError) as error:
+        raise CommandError(f"cannot edit {file}: {error}. Leave out --save, and copy the settings") from error
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        temporary.write_text(text, encoding="utf-8", newline="\r\n" if b"\r\n" in content else "\n")
+        if path.exists():
+            shutil.copymode(path, temporary)
+        temporary.replace(path)
+    except OSError as error:
+        temporary.unlink(missing_ok=True)
+        raise CommandError(f"cannot write {file}: {error.strerror}") from error
+
+
+def _format_pairs(pairs: Mapping[str, str]) -> list[str]:
+    return [f"{name}={value}" for name, value in pairs.items()]
+
+
+def _merge_sections(environment: Environment | None) -> dict[str, object]:
+    sections = (environment.sections[name] for name in SECTIONS) if environment else ()
+    return {key: value for section in sections for key, value in section.items()}
+
+
+def _add_settings(text: str, name: str, settings: Settings) -> str:
+    """Return a TOML document with these settings. Raise ValueError if any other value would change."""
+    document, expected = tomlkit.parse(text), tomllib.loads(text)
+    for root in (document, expected):
+        root.setdefault("version", FORMAT_VERSION)
+    expected.setdefault(name, {}).setdefault("deploy", {}).setdefault("parameters", {}).update(settings)
+    table: Any = document
+    for key in (name, "deploy", "parameters"):
+        if key not in table:
+            table[key] = tomlkit.table(is_super_table=key != "parameters")
+        table = table[key]
+    for key, value in settings.items():
+        table[key] = tomlkit.item(value).multiline(len(value) > 1) if isinstance(value, list) else value
+    result = tomlkit.dumps(document)
+    if tomllib.loads(result) != expected:
+        raise ValueError(f"the environment {name} has a layout to which no setting can be added")
+    return result
