@@ -125,6 +125,7 @@ def test_function_contains_only_the_package(shipped: BuildOutput) -> None:
     assert read_files(shipped.function_folder) == expected
 
 
+@pytest.mark.long
 def test_build_is_reproducible(shipped: BuildOutput, tmp_path: Path) -> None:
     """Otherwise, a build before a resize would update the function although its code is unchanged."""
     again = run_sam_build(tmp_path / "again", {"PATH": BARE_PATH})

@@ -8,7 +8,7 @@ properties must hold:
 - Within four commands the cluster is healthy, or ``status`` names what a person must do.
 
 The cases of three members are enumerated: every pair of faults against every command, and every command between the
-check and the step of another. Other sizes, and failed updates, are drawn. CI runs the first shards of each kind.
+check and the step of another. Other sizes, and failed updates, are drawn. CI runs the first shard of each kind.
 """
 
 from __future__ import annotations
@@ -54,8 +54,11 @@ OUTAGES = [*product((*combinations(FAULTS, 1), *combinations(FAULTS, 2)), COMMAN
 RACES = [pair for pair in product(COMMANDS, COMMANDS) if not {*pair} <= {*UPDATES}]
 
 
-def list_shards(total: int, in_ci: int) -> list[object]:
-    return [pytest.param(shard, marks=() if shard < in_ci else pytest.mark.long) for shard in range(total)]
+def list_shards(total: int) -> list[object]:
+    """Return the shards as pytest parameters. The first runs in CI, and the others in the long tests."""
+    return [
+        pytest.param(shard, marks=pytest.mark.long if shard else pytest.mark.ci) for shard in range(total)
+    ]
 
 
 def select_shard(cases: Sequence[CaseT], shard: int, total: int) -> list[CaseT]:
@@ -93,19 +96,19 @@ def check_race(first: str, second: str) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("shard", list_shards(40, in_ci=2))
+@pytest.mark.parametrize("shard", list_shards(40))
 def test_every_pair_of_faults_against_every_command(shard: int) -> None:
     for faults, command in select_shard(OUTAGES, shard, 40):
         check_outage(faults, command)
 
 
-@pytest.mark.parametrize("shard", list_shards(10, in_ci=2))
+@pytest.mark.parametrize("shard", list_shards(10))
 def test_every_command_between_the_check_and_the_step_of_another(shard: int) -> None:
     for first, second in select_shard(RACES, shard, 10):
         check_race(first, second)
 
 
-@pytest.mark.parametrize("shard", list_shards(30, in_ci=2))
+@pytest.mark.parametrize("shard", list_shards(30))
 def test_commands_keep_the_quorum_and_the_advice_leads_out(shard: int) -> None:
     for seed in range(shard * 40, (shard + 1) * 40):
         with create_scenario(seed) as scenario:

@@ -27,7 +27,7 @@ from tests.support.processes.etcd import (
 )
 from tests.support.processes.membership_changes import add_learner_with_retries, promote_with_retries
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(400)]
 
 CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/guides/patroni.md")[
     "Move a Patroni cluster to this etcd"
@@ -49,7 +49,6 @@ def build_etcd_section(endpoints: Sequence[str], name: str = "etcd3") -> str:
     return yaml.safe_dump({name: {"hosts": hosts, "use_proxies": True}})
 
 
-@pytest.mark.long
 def test_recommended_settings_keep_each_primary_while_two_of_three_members_are_frozen(
     hand_made: Callable[[int], UnmanagedCluster], addresses: list[str], tmp_path: Path, ending: ExitStack
 ) -> None:
@@ -84,7 +83,6 @@ def test_recommended_settings_keep_each_primary_while_two_of_three_members_are_f
         primary.assert_still_writing()
 
 
-@pytest.mark.long
 def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
     hand_made: Callable[[int], UnmanagedCluster],
     etcd: Path,
@@ -128,11 +126,8 @@ def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
 @pytest.mark.parametrize(
     ("version", "api"),
     [
-        pytest.param(tools.TESTED_PATRONI_VERSIONS[0], "etcd", marks=pytest.mark.ci),  # This uses the v2 API.
-        *(
-            pytest.param(version, "etcd3", marks=pytest.mark.long)
-            for version in tools.TESTED_PATRONI_VERSIONS
-        ),
+        (tools.TESTED_PATRONI_VERSIONS[0], "etcd"),  # This uses the v2 API.
+        *((version, "etcd3") for version in tools.TESTED_PATRONI_VERSIONS),
     ],
 )
 def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(

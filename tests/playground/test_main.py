@@ -104,7 +104,7 @@ def test_instructions_name_an_etcd_version_that_the_machines_can_install(
     )
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.stack
 def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], tmp_path: Path) -> None:
     playground = Playground.attach(tmp_path)
@@ -149,7 +149,7 @@ def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], t
     assert "No playground is running in" in run_playground_command("status", "--directory", tmp_path).stderr
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.stack
 def test_ctrl_c_stops_all_processes(up: subprocess.Popen[str], tmp_path: Path) -> None:
     cloud_pid = read_state(tmp_path)["cloud_pid"]

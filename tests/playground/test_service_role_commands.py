@@ -11,7 +11,7 @@ import pytest
 from playground.client.local import Playground
 from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(300)]
 
 (CREATE_COMMAND,), ADMINISTRATOR_COMMANDS = read_command_blocks("docs/reference/security.md")[
     "The service role"

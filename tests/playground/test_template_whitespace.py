@@ -13,7 +13,7 @@ from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 from tests.playground.stack_client import StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.ci, pytest.mark.stack]
 
 SECURITY_GROUP_PARAMETERS = ("ClientSecurityGroupId", "PrometheusSecurityGroupId", "ExistingSecurityGroupId")
 

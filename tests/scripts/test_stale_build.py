@@ -35,6 +35,7 @@ def run_in_checkout(checkout: Path, *command: str) -> str:
     ).stderr
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("change", "stale"),
     [

@@ -11,7 +11,7 @@ from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 
 def test_no_alarm_fires_for_a_new_stack_until_the_health_check_stops_reporting(

@@ -29,7 +29,7 @@ from tests.support.stacks.passwords import parse_printed_password
 from tests.support.stacks.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
 from tests.support.stacks.playground_files import find_files_containing
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 (SETUP_COMMANDS,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
 PAGE = read_command_blocks("docs/guides/etcd-auth.md")
@@ -50,7 +50,6 @@ SECRET_READER_ROLES = FUNCTIONS_BY_ROLE.keys() - {"Inside", "Network"}
 SECRET_REFERENCE = "auth/json:SecretString:password"  # noqa: S105 — where it is, too
 
 
-@pytest.mark.long
 def test_cluster_with_auth_is_resized_without_leaking_the_password(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -96,7 +95,6 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
     assert find_files_containing(playground, list_password_encodings(), since=0) == []
 
 
-@pytest.mark.long
 def test_cluster_with_auth_is_resized_without_tls(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -112,7 +110,6 @@ def test_cluster_with_auth_is_resized_without_tls(
     world.delete()
 
 
-@pytest.mark.ci
 @pytest.mark.timeout(900)
 def test_database_users_are_isolated_and_survive_a_restore(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
@@ -147,7 +144,6 @@ def test_database_users_are_isolated_and_survive_a_restore(
     assert find_files_containing(playground, [password, admin], begin) == []
 
 
-@pytest.mark.long
 def test_manually_enabled_auth_is_reported_and_users_survive_a_ca_rotation(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -34,7 +34,7 @@ from tests.support.stacks.client_certificates import (
 )
 from tests.support.stacks.playground_files import find_files_containing
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
@@ -69,7 +69,6 @@ def build_patroni_client(desk: DocShell, playground: Playground, command: str) -
     return ClientProgram(desk.folder / "patroni.log", [*playground.in_vpc_prefix, *arguments])
 
 
-@pytest.mark.ci
 def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -212,7 +211,6 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
         with_password.tear_down()
 
 
-@pytest.mark.long
 def test_application_with_a_secret_survives_a_ca_rotation(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -267,7 +265,6 @@ def test_application_with_a_secret_survives_a_ca_rotation(
     assert re.fullmatch("[0-9a-f]{48}", json.loads(secret)["password"])
 
 
-@pytest.mark.long
 def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificate(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

@@ -31,7 +31,7 @@ from tests.support.processes.clients import (
     require_client_program,
 )
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(autouse=True)
@@ -80,7 +80,6 @@ def change_cluster_and_check_clients(world: World, desk: DocShell, clients: Sequ
     assert_clients_work(restart=True)
 
 
-@pytest.mark.ci
 def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_shrinks(
     playground: Playground,
     new_world: Callable[[Playground, str], World],
@@ -119,7 +118,6 @@ def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_
         change_cluster_and_check_clients(world, desk, clients)
 
 
-@pytest.mark.long
 def test_java_and_node_examples_follow_the_cluster_and_log_in(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

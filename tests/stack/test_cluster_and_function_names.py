@@ -16,7 +16,7 @@ from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(scope="module")

@@ -23,8 +23,8 @@ StackUnderTest = FakeCloudFormation | World
 @pytest.fixture(
     params=[
         "fake",
-        pytest.param("by hand", marks=pytest.mark.integration),
-        pytest.param("playground", marks=[pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]),
+        pytest.param("by hand", marks=[pytest.mark.ci, pytest.mark.integration]),
+        pytest.param("playground", marks=[pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]),
     ]
 )
 def world(

@@ -15,7 +15,7 @@ from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1200)]
 
 NewWorld = Callable[[Playground, str], World]
 
@@ -48,7 +48,6 @@ def delete_nested_stack(playground: Playground, world: World, logical: str) -> s
     return playground.wait_for_stack_operation(nested)
 
 
-@pytest.mark.ci
 def test_deleted_resources_are_recreated_and_block_deletion_until_then(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -126,7 +125,6 @@ def delete_zone(playground: Playground, zone: str) -> None:
     playground.client("route53").delete_hosted_zone(Id=zone)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("without_endpoint")
 def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpoint(
     playground: Playground, new_world: NewWorld, tmp_path: Path
@@ -201,7 +199,6 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
         DocShell(world, tmp_path).run_commands(["etcd-resize role --delete"])
 
 
-@pytest.mark.long
 def test_deleted_user_zone_is_replaced_and_stack_without_its_bucket_can_be_deleted(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -230,7 +227,6 @@ def test_deleted_user_zone_is_replaced_and_stack_without_its_bucket_can_be_delet
     assert (world.machines, world.exists) == ([], False)
 
 
-@pytest.mark.long
 def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -258,7 +254,6 @@ def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
     assert not world.exists
 
 
-@pytest.mark.long
 def test_deleted_alarm_and_function_do_not_block_the_recovery_of_deleted_members(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -278,7 +273,6 @@ def test_deleted_alarm_and_function_do_not_block_the_recovery_of_deleted_members
     assert "yes" in run_etcdctl(desk, "get kept")
 
 
-@pytest.mark.long
 def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

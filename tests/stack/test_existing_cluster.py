@@ -36,7 +36,7 @@ from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 from tests.support.processes.tls import Issuer
 from tests.support.stacks.dns_lookup import resolve_records
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
@@ -77,7 +77,6 @@ def write_test_keys(cluster: UnmanagedCluster) -> None:
             client.put(f"/data/{number}", f"value {number}")
 
 
-@pytest.mark.ci
 def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
     playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path
 ) -> None:
@@ -118,7 +117,6 @@ def adapt_commands(lines: Sequence[str]) -> list[str]:
     return [line.replace("core", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
 
 
-@pytest.mark.long
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -141,7 +139,6 @@ def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     assert world.machines == []
 
 
-@pytest.mark.long
 def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -210,7 +207,6 @@ def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
     world.delete()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("tls", ["on", "off"])
 def test_separate_stack_adds_a_member_through_another_stacks_function(
     playground: Playground, new_world: NewWorld, tmp_path: Path, tls: str

@@ -23,7 +23,7 @@ from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.permissions import read_denials, sign_in_as_operator
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 ((INSTALL_FROM_CLONE_COMMAND, ROLE_COMMAND, DEPLOY_COMMAND),) = read_command_blocks("README.md")[
     "Create a cluster in your AWS account"
@@ -85,7 +85,6 @@ def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> UserC
     return user_computer
 
 
-@pytest.mark.long
 def test_repository_and_release_install_the_same_files(
     published: Path, computer: UserComputer, tmp_path: Path
 ) -> None:

@@ -22,7 +22,6 @@ from tests.support.processes.installers import (
     IS_CA,
     KUBESPRAY,
     PERCONA,
-    PIGSTY,
     ROOT_PASSWORD,
     InstallerCluster,
     Layout,
@@ -31,7 +30,7 @@ from tests.support.processes.installers import (
     write_revocation_list,
 )
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 PAGE = read_command_blocks("docs/guides/existing-cluster.md")
 (IMPORT_CRL_COMMANDS,) = PAGE["Import the revocation list"]
@@ -67,13 +66,7 @@ def write_through_json_gateway(old: InstallerCluster, url: str, operations: int)
         post("kv/txn", {"success": [{"request_put": {"key": f"Y{n:03}"}} for n in range(operations)]})
 
 
-@pytest.mark.parametrize(
-    "layout",
-    [
-        pytest.param(layout, id=layout.name, marks=pytest.mark.ci if layout is PIGSTY else pytest.mark.long)
-        for layout in INSTALLERS
-    ],
-)
+@pytest.mark.parametrize("layout", INSTALLERS, ids=lambda layout: layout.name)
 def test_clients_use_the_new_member_with_unchanged_credentials(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path, layout: Layout
 ) -> None:
@@ -90,7 +83,6 @@ def test_clients_use_the_new_member_with_unchanged_credentials(
         assert old.run_etcdctl("member", "list") == old_members
 
 
-@pytest.mark.long
 def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_ca(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -114,7 +106,6 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         world.delete()
 
 
-@pytest.mark.long
 def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -16,7 +16,7 @@ from playground.load.world import World
 from playground.machines import machines
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 DATA_PATH = "root/var/lib/etcd/default/member"
 

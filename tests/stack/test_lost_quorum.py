@@ -18,7 +18,7 @@ from tests.support.checkout.doc_pages import read_command_blocks, read_commands_
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.manual_changes import force_new_cluster_without_systemd, run_on_machine
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 REPAIR_BLOCKS = read_command_blocks("docs/reference/earlier-releases.md")["Repair a lost quorum by hand"]
 COPY_DATA_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Rescue the data of a member"]
@@ -62,7 +62,6 @@ def disable_member(world: World, machine: Machine) -> None:
         run_on_machine(machine, DISABLE_ETCD_COMMAND)
 
 
-@pytest.mark.ci
 def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     somewhere: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

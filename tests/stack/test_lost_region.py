@@ -18,7 +18,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.client_certificates import read_credentials, try_credentials_on_each_member
 from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_client, create_role
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 PAGE = read_command_blocks("docs/guides/snapshots.md")
 ((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]

@@ -10,7 +10,7 @@ from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(300)]
 
 
 def assert_another_vpc_is_refused(world: World, vpc: str) -> None:
@@ -25,7 +25,6 @@ def assert_another_vpc_is_refused(world: World, vpc: str) -> None:
     assert not touched & {"ProviderSecurityGroup", "MemberSecurityGroup", "Inside", "Member1"}
 
 
-@pytest.mark.ci
 def test_a_cluster_runs_in_a_vpc_of_network_yaml(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:

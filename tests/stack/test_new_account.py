@@ -15,7 +15,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks import lambda_sandbox
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
-pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(300)]
 
 (OTHER_VPC_COMMANDS,) = read_command_blocks("docs/guides/clients.md")["Clients in another VPC"]
 

@@ -11,7 +11,7 @@ from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.stacks.permissions import create_client
 
-pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 LONG_DOCUMENT = b"#cloud-config\n" + b"# why we do this\n" * 2000
 """A document that is too long for a parameter."""

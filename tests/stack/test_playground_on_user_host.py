@@ -15,7 +15,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 
 def test_a_cluster_starts_in_a_folder_with_a_space_and_behind_a_proxy(

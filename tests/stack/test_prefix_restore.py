@@ -17,7 +17,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 RESTORE_COMMANDS, OVERWRITE_COMMANDS, READ_HISTORY_COMMANDS = read_command_blocks(
     "docs/incidents/deleted-keys.md"
@@ -26,9 +26,7 @@ EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
 DELETED, CHANGED, OTHER = b"/config/orders/deleted", b"/config/orders/changed", b"/config/billing/deleted"
 
 
-@pytest.mark.parametrize(
-    "tls", [pytest.param("on", marks=pytest.mark.ci), pytest.param("off", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("tls", ["on", "off"])
 def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path, tls: str
 ) -> None:

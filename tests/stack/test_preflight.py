@@ -46,6 +46,7 @@ def get_deploy_error(account: Account, playground: Playground, name: str, **requ
     return str(problem.value)
 
 
+@pytest.mark.ci
 def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
     account: Account, playground: Playground, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -67,6 +68,7 @@ def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
         role_stacks.delete_role(account)
 
 
+@pytest.mark.ci
 def test_checks_are_skipped_without_permissions(account: Account, playground: Playground) -> None:
     def deny(**_: object) -> None:
         raise ClientError({"Error": {"Code": "AccessDenied"}}, "any")
@@ -79,6 +81,7 @@ def test_checks_are_skipped_without_permissions(account: Account, playground: Pl
         )
 
 
+@pytest.mark.ci
 def test_hosted_zone_that_would_shadow_existing_names_is_refused(
     account: Account, playground: Playground
 ) -> None:
@@ -106,7 +109,7 @@ def test_hosted_zone_that_would_shadow_existing_names_is_refused(
         route53.delete_hosted_zone(Id=zone)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.usefixtures("without_endpoint")
 def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_endpoint(
     account: Account,

@@ -13,7 +13,7 @@ from scripts import release
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 (UPLOAD_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["Upload the release"]

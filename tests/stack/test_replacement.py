@@ -20,7 +20,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
@@ -32,7 +32,6 @@ REPLACE_COMMANDS, REPLACE_ALL_COMMANDS = PAGE["Replacing members"]
 )
 
 
-@pytest.mark.long
 def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -100,7 +99,6 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     } == {last.instance}
 
 
-@pytest.mark.ci
 def test_upgrade_passes_through_each_minor_version(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -116,7 +114,6 @@ def test_upgrade_passes_through_each_minor_version(
     assert playground.get_outputs("upgraded")["EtcdVersion"] == last
 
 
-@pytest.mark.long
 def test_replacement_upgrades_debian_12_to_13_and_etcd_3_4_to_3_5(
     playground_containers: Playground, new_world: NewWorld
 ) -> None:

@@ -13,14 +13,13 @@ from playground.machines.process_machine import KERNEL_PANIC_MESSAGE
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
 NO_PACKAGE_ERROR = "E: Unable to locate package etcd-server"
 
 
-@pytest.mark.long
 def test_no_instance_joins_if_one_of_the_new_instances_fails(
     playground: Playground, new_world: NewWorld
 ) -> None:
@@ -51,7 +50,6 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
     assert (world.read_membership_changes_from_etcd_log(), world.fingerprint_machines()) == (members, before)
 
 
-@pytest.mark.long
 def test_shrink_with_a_lost_response_rolls_back_with_all_members_and_data(
     playground: Playground, new_world: NewWorld
 ) -> None:
@@ -89,7 +87,6 @@ Resources:
 """
 
 
-@pytest.mark.long
 def test_deploying_an_unrelated_template_does_not_delete_the_cluster(
     playground: Playground, new_world: NewWorld
 ) -> None:
@@ -112,7 +109,6 @@ def test_deploying_an_unrelated_template_does_not_delete_the_cluster(
     restored.wait_for_healthy_voters(1)
 
 
-@pytest.mark.ci
 def test_invalid_parameters_are_refused_before_an_instance_is_created(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

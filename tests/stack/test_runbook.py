@@ -29,7 +29,7 @@ from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 from tests.support.stacks.permissions import create_client, create_role, sign_in_as_operator
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1800)]
 
 PAGE = {
     **read_command_blocks("docs/incidents/README.md"),
@@ -336,7 +336,6 @@ def test_each_runbook_section_with_commands_is_tested() -> None:
     }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("section", EXPECTED_OUTPUT)
 def test_runbook_section_works_and_affects_no_other_cluster(
     section: str, world: SameNameWorld, desk: DocShell, staging: SameNameWorld
@@ -364,7 +363,6 @@ def test_runbook_section_works_and_affects_no_other_cluster(
     )
 
 
-@pytest.mark.long
 def test_a_parked_cluster_comes_back_with_its_data_and_its_parameters(
     desk: DocShell, staging: SameNameWorld
 ) -> None:
@@ -377,7 +375,6 @@ def test_a_parked_cluster_comes_back_with_its_data_and_its_parameters(
     assert read_test_keys(again) == {b"kept"}
 
 
-@pytest.mark.long
 def test_stack_can_be_deleted_without_a_final_snapshot_if_storing_it_fails(
     tmp_path: Path,
 ) -> None:

@@ -13,7 +13,7 @@ from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 
 def list_public_address_flags(world: World) -> list[bool]:
@@ -64,7 +64,6 @@ def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_
     assert list_public_address_flags(world) == [True]
 
 
-@pytest.mark.long
 def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

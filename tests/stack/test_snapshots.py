@@ -23,7 +23,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.permissions import Role
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
 PAGE = read_command_blocks("docs/guides/snapshots.md")
 TAKE_SNAPSHOT_COMMAND, LIST_SNAPSHOTS_COMMAND = PAGE["Snapshots"][0]
@@ -73,7 +73,6 @@ def assert_snapshot_check_compares_data(playground: Playground, bucket: str, key
     s3.delete_object(Bucket=bucket, Key=altered_key)
 
 
-@pytest.mark.long
 def test_cluster_restored_from_a_full_cluster_accepts_writes(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
@@ -98,7 +97,6 @@ def fill_database(gateway: EtcdClient, member: Member) -> None:
         gateway.measure_write_latency(member, f"/full/{number}", "-" * 10**6)
 
 
-@pytest.mark.ci
 def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

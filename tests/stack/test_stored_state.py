@@ -13,7 +13,7 @@ from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 REPAIR_COMMANDS = ["etcd-resize repair --yes"]
 
@@ -93,7 +93,6 @@ def is_resource_created(world: World, resource: str) -> bool:
     return status.get(resource) == "CREATE_COMPLETE"
 
 
-@pytest.mark.long
 def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

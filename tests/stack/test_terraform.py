@@ -21,7 +21,7 @@ from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 from tests.support.processes.terraform import Terraform
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1500)]
 
 ((ROLE_COMMAND, GENERATE_COMMAND, _, APPLY_COMMAND),) = read_command_blocks("docs/guides/terraform.md")[
     "Create or import a cluster"
@@ -81,7 +81,7 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
         yield running
 
 
-@pytest.mark.parametrize("changes", ["resizes", pytest.param("upgrades", marks=pytest.mark.long)])
+@pytest.mark.parametrize("changes", ["resizes", "upgrades"])
 def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     playground: Playground, tmp_path: Path, changes: str
 ) -> None:

@@ -59,7 +59,7 @@ def world(playground: Playground) -> Iterator[World]:
         created.tear_down()
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
@@ -95,7 +95,7 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     assert playground.get_stack_parameters("story")["SubnetIds"] == ",".join(playground.subnet_ids)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:

@@ -63,6 +63,7 @@ def collect_decisions(report: dict[str, Any]) -> object:
     )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
 def test_reworded_messages_get_the_same_advice(trouble: str, reworded: dict[str, Any]) -> None:
     original_report, reworded_report = build_scenario_report(trouble), reworded[trouble]

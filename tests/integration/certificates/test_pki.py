@@ -182,6 +182,7 @@ def test_one_crl_revokes_certificates_of_two_cas(version: str, tmp_path: Path, a
         member.kill()
 
 
+@pytest.mark.long
 def test_instance_of_release_0_2_reads_the_crl_from_the_cluster(cluster: TlsCluster, tmp_path: Path) -> None:
     """Such an instance keeps running the script of its release until it is replaced."""
     folder, listed, program = (
@@ -232,6 +233,7 @@ def read_public_key(folder: Path) -> str:
     ).decode()
 
 
+@pytest.mark.long
 def test_bundle_of_another_ca_is_rejected_with_a_clear_message(cluster: TlsCluster, tmp_path: Path) -> None:
     foreign_issuer = Issuer("etcd", tmp_path / "theirs")
     with pytest.raises(
@@ -251,6 +253,7 @@ def test_bundle_of_another_ca_is_rejected_with_a_clear_message(cluster: TlsClust
         gateway.observe_cluster()
 
 
+@pytest.mark.long
 def test_member_with_a_certificate_for_another_address_is_rejected(
     etcd: Path, tmp_path: Path, addresses: list[str]
 ) -> None:

@@ -193,6 +193,7 @@ UNDELIVERED_MESSAGE = "CloudFormation did not get the answer"
 """The function raises an error with this text, which makes Lambda retry the event."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("status", [403, 500])
 def test_delivery_fails_if_the_server_keeps_returning_errors(
     answers: ResponseServer, run: Callable[..., None], caplog: pytest.LogCaptureFixture, status: int
@@ -204,6 +205,7 @@ def test_delivery_fails_if_the_server_keeps_returning_errors(
     assert f"{UNDELIVERED_MESSAGE}: HTTP status {status}" in caplog.text
 
 
+@pytest.mark.long
 def test_delivery_fails_if_the_connection_is_refused(
     run: Callable[..., None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -214,6 +216,7 @@ def test_delivery_fails_if_the_connection_is_refused(
     assert f"{UNDELIVERED_MESSAGE}: Connection refused" in caplog.text
 
 
+@pytest.mark.long
 def test_delivery_times_out_if_the_server_hangs_after_connecting(
     run: Callable[..., None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -222,6 +225,7 @@ def test_delivery_times_out_if_the_server_hangs_after_connecting(
     assert f"{UNDELIVERED_MESSAGE}: no answer in time" in caplog.text
 
 
+@pytest.mark.ci
 def test_delivery_times_out_if_the_server_hangs_after_the_request(
     answers: ResponseServer, run: Callable[..., None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -232,6 +236,7 @@ def test_delivery_times_out_if_the_server_hangs_after_the_request(
     assert f"{UNDELIVERED_MESSAGE}: no answer in time" in caplog.text
 
 
+@pytest.mark.ci
 def test_delivery_fails_if_the_server_certificate_is_untrusted(
     answers: ResponseServer,
     run: Callable[..., None],

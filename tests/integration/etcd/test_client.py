@@ -178,6 +178,7 @@ def test_second_learner_and_duplicate_peer_url_are_refused(world: Backend) -> No
         gateway.add_learner(build_peer_url(world.addresses[1]))
 
 
+@pytest.mark.long
 def test_next_member_must_wait_after_a_promotion(world: Backend) -> None:
     gateway = world.start_cluster(1)
     gateway.observe_cluster()
@@ -198,6 +199,7 @@ def is_serving(gateway: EtcdClient, name: str) -> bool:
     return bool(member and member.health.serving)
 
 
+@pytest.mark.long
 def test_member_can_be_added_while_one_of_five_voters_is_down(world: Backend) -> None:
     """Since 3.5.30 and 3.6.11, etcd only needs as many healthy members as a quorum of the new cluster has."""
     gateway = world.start_cluster(5)
@@ -274,6 +276,7 @@ def test_snapshot_is_streamed_in_chunks(world: Backend) -> None:
     assert sum(map(len, gateway.stream_snapshot(member))) > 0
 
 
+@pytest.mark.long
 def test_member_cannot_be_removed_twice(world: Backend) -> None:
     gateway = world.start_cluster(3)
     view = gateway.observe_cluster()
@@ -284,6 +287,7 @@ def test_member_cannot_be_removed_twice(world: Backend) -> None:
         gateway.remove(gone)
 
 
+@pytest.mark.long
 def test_new_member_at_the_address_of_a_removed_member_is_probed(world: Backend) -> None:
     """This happens when a shrink is rolled back: the proxy function has just removed the member at that address."""
     gateway = world.start_cluster(3)
@@ -306,6 +310,7 @@ def test_defragment_works_on_a_live_member_and_is_retryable_on_a_dead_one(world:
         gateway.defragment(get_member(gateway, "m2"))
 
 
+@pytest.mark.long
 def test_nospace_alarm_allows_membership_changes_and_blocks_writes_until_disarmed(world: Backend) -> None:
     """Disarming also works after the member that raised the alarm has been removed."""
     gateway = world.start_cluster(3)
@@ -352,7 +357,7 @@ def test_endpoints_of_two_clusters_are_refused(real: RealBackend, each_etcd: Pat
         other.stop()
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_new_members_serve_in_an_idle_cluster(real: RealBackend) -> None:
     """The client must cause a new log entry, or a new member may never respond.
 

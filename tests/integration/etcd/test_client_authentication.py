@@ -146,6 +146,7 @@ def add_second_voter(cluster: AuthCluster, gateway: EtcdClient) -> EtcdProcess:
     return machine
 
 
+@pytest.mark.long
 def test_member_is_added_and_removed_with_auth_enabled(
     cluster: AuthCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -265,6 +266,7 @@ def test_member_that_does_not_know_a_new_token_yet_is_not_reported_as_down(
     assert not refusals
 
 
+@pytest.mark.long
 def test_without_a_quorum_login_fails_but_an_existing_token_reads_the_status(cluster: AuthCluster) -> None:
     cluster.enable_auth()
     with cluster.connect(ROOT) as gateway:

@@ -201,6 +201,7 @@ def test_no_request_makes_a_member_exit(
     assert methods - client.used_names <= LOCAL_METHODS
 
 
+@pytest.mark.long
 def test_stopped_3_4_member_starts_again_and_gets_no_empty_password(cluster: MixedCluster) -> None:
     client = cluster.start(DEBIAN_12, DEBIAN_13, ROOT)
     old_process = cluster.processes[0]

@@ -86,7 +86,10 @@ def write_continuously(application: etcd3.Etcd3Client) -> Iterator[None]:
         writer.result()
 
 
-@pytest.mark.parametrize("condition", ["idle", "nospace", "authentication"])
+@pytest.mark.parametrize(
+    "condition",
+    ["idle", *(pytest.param(name, marks=pytest.mark.long) for name in ("nospace", "authentication"))],
+)
 def test_learner_is_not_promoted_while_it_is_cut_off(cluster: GrowingCluster, condition: str) -> None:
     if condition == "nospace":
         cluster.application.create_alarm(member_id=cluster.gateway.view().voters[0].id)
@@ -127,6 +130,7 @@ def test_entry_of_an_earlier_attempt_does_not_prove_the_link(cluster: GrowingClu
     cluster.application.put("key", "the cluster still has a quorum")
 
 
+@pytest.mark.long
 def test_learner_that_always_lags_is_promoted_under_heavy_writes(
     cluster: GrowingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

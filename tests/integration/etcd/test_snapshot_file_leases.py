@@ -137,6 +137,7 @@ def test_short_leases_are_revoked_with_their_keys_and_other_data_is_kept(
     assert (member.get("/flannel/subnets/a"), member.get("/keys/changed/taken")) == ("", "anew")
 
 
+@pytest.mark.long
 def test_only_key_of_a_new_cluster_is_deleted_with_its_lease(
     each_etcd: Path, start: Callable[[Path], RecoveryMember], bucket: str, source: Source, tmp_path: Path
 ) -> None:
@@ -150,6 +151,7 @@ def test_only_key_of_a_new_cluster_is_deleted_with_its_lease(
     assert member.get("lock") == "yours"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", ["curl", "python3"])
 def test_member_uploads_in_parts_only_to_its_bucket_and_resumes_unchanged(
     program: str, etcd: Path, start: Callable[[Path], RecoveryMember], bucket: str, tmp_path: Path

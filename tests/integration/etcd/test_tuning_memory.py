@@ -22,7 +22,7 @@ from playground.host import tools
 from tests.support.machines.memory_limit import create_memory_cgroup
 from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
 
-pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
 
 SCALE_DIVISOR = 4
 """The values and the memory are smaller than on a t4g.small by this factor. The log settings are not scaled."""

@@ -22,7 +22,7 @@ from tests.support.processes.etcd import (
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
-pytestmark = [pytest.mark.integration, pytest.mark.ci]
+pytestmark = [pytest.mark.long, pytest.mark.integration]
 
 
 def test_each_etcd_reports_progress_within_seconds(addresses: list[str], tmp_path: Path) -> None:

@@ -36,6 +36,7 @@ def create_checker(cluster: UnmanagedCluster) -> Callable[[], HealthCheck]:
     return check
 
 
+@pytest.mark.long
 def test_figures_and_broken_links_come_from_the_metrics(
     each_etcd: Path, addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

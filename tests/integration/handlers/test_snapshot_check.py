@@ -224,6 +224,7 @@ def append_long_keys(snapshot: bytes, count: int) -> bytes:
     return append_checksum(patch.head + snapshot[len(patch.head) : patch.end] + patch.tail)
 
 
+@pytest.mark.long
 def test_snapshot_beyond_the_limits_names_the_parameter(source: Source) -> None:
     data = append_long_keys(source.take_snapshot()[0], 8192)
     advice = "run etcd-resize deploy SnapshotCheckMemory=1024"

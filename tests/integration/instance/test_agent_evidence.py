@@ -44,6 +44,7 @@ def restart_and_wait_for_error(member: RecoveryMember, text: str) -> InstanceSta
     return member.wait_for_status(lambda status: text in (status.fatal_error or ""), f"it reports {text}")
 
 
+@pytest.mark.long
 def test_agent_names_why_etcd_does_not_start_and_uploads_its_log(
     each_etcd: Path, addresses: list[str], tmp_path: Path
 ) -> None:
@@ -80,7 +81,7 @@ def test_agent_names_why_etcd_does_not_start_and_uploads_its_log(
             member.machine.terminate()
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_stop_does_not_wait_for_an_etcd_that_keeps_exiting(
     etcd: Path, addresses: list[str], tmp_path: Path
 ) -> None:

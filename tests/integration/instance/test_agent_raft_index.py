@@ -89,6 +89,7 @@ def recover(member: RecoveryMember, data: str, number: int = 1) -> None:
     member.wait_until_healthy()
 
 
+@pytest.mark.ci
 def test_old_token_is_rejected_after_each_recovery(
     member: RecoveryMember, etcdctl: list[str], source: Callable[[str], str], tmp_path: Path
 ) -> None:
@@ -103,6 +104,7 @@ def test_old_token_is_rejected_after_each_recovery(
     assert run(*etcdctl, "get", "--prefix", "").split() == ["key", "value", "later", "write"]
 
 
+@pytest.mark.long
 def test_go_client_logs_in_again(member: RecoveryMember, etcdctl: list[str]) -> None:
     """``etcdctl txn`` logs in, and then waits for its input, so it sends the transaction with the old token."""
 
@@ -123,6 +125,7 @@ def test_go_client_logs_in_again(member: RecoveryMember, etcdctl: list[str]) -> 
     assert output.split() == ["SUCCESS", "OK"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
 def test_patroni_logs_in_again(
     member: RecoveryMember,
@@ -155,6 +158,7 @@ def raise_raft_index(member_folder: Path) -> None:
     subprocess.run(["sh", "-c", script, member_folder], cwd=Path(on_instance.__file__).parent, check=True)
 
 
+@pytest.mark.long
 def test_edited_data_survives_raft_snapshots_crashes_and_upgrades(
     addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -53,6 +53,7 @@ def make(each_etcd: Path, addresses: list[str], tmp_path: Path) -> Iterator[Star
         yield start_cluster
 
 
+@pytest.mark.long
 def test_cluster_without_a_quorum_recovers_from_the_data_of_one_member(make: StartCluster) -> None:
     first, second, dead = make(3)
     written = first.put("key")
@@ -114,6 +115,7 @@ def source(addresses: list[str], tmp_path: Path) -> Iterator[Callable[[str], str
         yield source
 
 
+@pytest.mark.ci
 def test_instance_restores_a_snapshot_only_if_its_checksum_matches(
     source: Callable[[str], str], make: StartCluster, each_etcd: Path, addresses: list[str], tmp_path: Path
 ) -> None:
@@ -148,6 +150,7 @@ def test_instance_restores_a_snapshot_only_if_its_checksum_matches(
     assert (member.get("key"), member.get("later")) == ("value", "")
 
 
+@pytest.mark.long
 def test_repeated_command_resumes_a_recovery_after_a_power_failure(make: StartCluster) -> None:
     (member,) = make(1)
     for number in range(3):
@@ -201,6 +204,7 @@ def test_recovery_on_a_full_volume_keeps_the_data_and_succeeds_once_there_is_spa
         subprocess.run(["umount", member.data], check=True)
 
 
+@pytest.mark.long
 def test_a_member_without_tls_shuts_down_before_its_removal_and_stays_down(make: StartCluster) -> None:
     started = make(3)
     gateway = in_process_proxy.create_proxy_client().connect(

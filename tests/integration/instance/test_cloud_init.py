@@ -43,12 +43,9 @@ from tests.support.machines.join_scenario import (
 from tests.support.machines.release_archive import build_release_archive
 from tests.support.processes.etcd import require_etcd
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(600)]
 
-DEBIAN_RELEASES = (
-    pytest.param("bookworm", marks=pytest.mark.long),
-    pytest.param("trixie", marks=pytest.mark.ci),
-)
+DEBIAN_RELEASES = ("bookworm", "trixie")
 # test_lost_quorum.py covers EC2.
 LOGIN_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Log in to an instance"]
 DPKG_STATUS_PATH = "var/lib/dpkg/status"
@@ -366,7 +363,6 @@ def test_release_download_is_retried_verified_installed_and_survives_a_reboot(
         assert server.requested_paths == [architecture] * 2
 
 
-@pytest.mark.long
 def test_release_with_a_wrong_checksum_is_reported_and_not_unpacked(
     net: Network, server: FileServer, tmp_path: Path
 ) -> None:
@@ -441,7 +437,6 @@ def test_large_document_is_fetched_verified_and_applied_like_an_inline_one(
         assert stored == "600\n"  # The file may contain the user's secrets.
 
 
-@pytest.mark.ci
 def test_etcd_uses_a_data_volume_and_does_not_start_if_the_volume_is_emptied(
     net: Network, tmp_path: Path
 ) -> None:
@@ -474,7 +469,6 @@ systemctl daemon-reload && mount /var/lib/etcd
 """
 
 
-@pytest.mark.long
 def test_etcd_starts_when_its_volume_is_back_after_a_failed_mount_unless_a_recovery_has_stopped_it(
     net: Network, tmp_path: Path
 ) -> None:
@@ -504,7 +498,6 @@ def test_etcd_starts_when_its_volume_is_back_after_a_failed_mount_unless_a_recov
         assert (status.stopped, status.unit_state) == (True, "inactive")
 
 
-@pytest.mark.long
 def test_large_document_with_a_wrong_checksum_is_rejected_in_one_log_line(
     net: Network, server: FileServer, tmp_path: Path
 ) -> None:

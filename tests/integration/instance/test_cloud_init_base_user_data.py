@@ -16,12 +16,9 @@ from playground.machines import rootfs
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
 from tests.support.machines.user_documents import ACCEPTED_DOCUMENTS, REJECTED_DOCUMENTS, combine_documents
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(900)]
 
-EACH_DEBIAN_RELEASE = pytest.mark.parametrize(
-    "release",
-    [pytest.param("bookworm", marks=pytest.mark.long), pytest.param("trixie", marks=pytest.mark.ci)],
-)
+EACH_DEBIAN_RELEASE = pytest.mark.parametrize("release", ["bookworm", "trixie"])
 USER_CLOUD_CONFIG = """\
 #cloud-config
 hostname: db-7

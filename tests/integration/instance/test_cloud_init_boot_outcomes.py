@@ -20,12 +20,11 @@ from tests.support.machines.user_documents import (
     combine_documents,
 )
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(900)]
 
-DEBIAN_RELEASES = (pytest.param("bookworm", marks=pytest.mark.long), "trixie")
+DEBIAN_RELEASES = ("bookworm", "trixie")
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("release", DEBIAN_RELEASES)
 def test_instance_joins_or_reports_its_obstacles_before_and_after_a_reboot(
     release: str, net: Network, tmp_path: Path
@@ -41,7 +40,6 @@ def test_instance_joins_or_reports_its_obstacles_before_and_after_a_reboot(
         assert [reason for _, reason in REJECTED_DOCUMENTS.values() if reason not in message] == [], message
 
 
-@pytest.mark.ci
 def test_user_script_that_runs_a_second_etcd_is_reported(net: Network, tmp_path: Path) -> None:
     instance = SingleMemberInstance(tmp_path / "machine", RUNS_ETCD_DOCUMENT.encode(), net)
     try:
@@ -51,7 +49,6 @@ def test_user_script_that_runs_a_second_etcd_is_reported(net: Network, tmp_path:
         instance.machine.kill_and_detach_from_network()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", DEBIAN_RELEASES)
 def test_each_document_alone_has_the_same_outcome(release: str, net: Network, tmp_path: Path) -> None:
     documents = (
@@ -77,7 +74,6 @@ def test_each_document_alone_has_the_same_outcome(release: str, net: Network, tm
     } == {name: (message, message) for name, message in expected.items()}
 
 
-@pytest.mark.ci
 def test_image_of_a_member_does_not_start_a_duplicate_member(net: Network, tmp_path: Path) -> None:
     with ExitStack() as cleanup:
 

@@ -221,7 +221,7 @@ def add_legacy_files(root: Path, address: str) -> None:
         os.chown(path, ETCD_UID, ETCD_UID)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_legacy_machine_joins_despite_reboots_and_rejoins_after_its_removal(
     cluster: join_scenario.HostCluster, tmp_path: Path
 ) -> None:
@@ -271,7 +271,7 @@ write_files:
 """
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_machine_reports_every_setting_that_would_harm_its_member(
     cluster: join_scenario.HostCluster, tmp_path: Path
 ) -> None:

@@ -25,16 +25,10 @@ from tests.support.machines.ignition_boot import (
     prepare_first_boot,
 )
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(300)]
 
 
-@pytest.mark.parametrize(
-    "system",
-    [
-        pytest.param(boot_as_flatcar, marks=pytest.mark.ci),
-        pytest.param(boot_as_fedora, marks=pytest.mark.long),
-    ],
-)
+@pytest.mark.parametrize("system", [boot_as_flatcar, boot_as_fedora])
 def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
     system: Callable[[Container, MemberSpec], None], net: Network, tmp_path: Path
 ) -> None:

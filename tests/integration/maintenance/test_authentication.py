@@ -166,6 +166,7 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
     assert "own" in cluster.run_etcdctl("get", "/service/orders/leader", user="")
 
 
+@pytest.mark.long
 def test_if_the_functions_cannot_log_in_authentication_is_disabled_again(cluster: ManagedCluster) -> None:
     assert "created" in cluster.run_etcdctl("user", "add", "resizer:another", user="")
     cluster.store_settings(cluster.bucket, EtcdUser="resizer", EtcdPasswordSecret="secret")
@@ -177,7 +178,7 @@ def test_if_the_functions_cannot_log_in_authentication_is_disabled_again(cluster
     assert [*cluster.run_maintenance("list-users")["Users"]] == ["resizer", "root"]
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
     cluster: ManagedCluster, addresses: list[str], tmp_path: Path
 ) -> None:

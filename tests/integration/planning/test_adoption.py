@@ -15,14 +15,13 @@ from etcd_resize.handlers.etcd_proxy import read_cluster_status_and_test_voters
 from etcd_resize.model.adoption import ClientTraffic
 from etcd_resize.model.membership import CLIENT_PORT, HEALTH_KEY
 from etcd_resize.planning.adoption import compute_client_traffic
-from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
-from tests.support.processes.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, require_etcd
 
 pytestmark = pytest.mark.integration
 
 
-@pytest.mark.parametrize("version", SUPPORTED_ETCD_VERSIONS)
+@pytest.mark.parametrize("version", ETCD_VERSION_PARAMS)
 def test_only_the_traffic_of_clients_is_counted(
     version: str, addresses: list[str], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -64,6 +64,7 @@ def used(tmp_path: Path, addresses: list[str]) -> Iterator[StartClusterWithV2Key
         yield write_v2_key_and_restart
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "settings", "variable", "message"),
     [

@@ -12,7 +12,7 @@ from tests.support.patroni.patroni_scenarios import Case, Scenario, list_possibl
 from tests.support.patroni.patroni_site import Site, format_steps_after, format_steps_before, run_for_each
 from tests.support.processes.bare_restore import preview_recovery
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(900)]
 
 SEED = 1
 BATCHES = 4
@@ -57,12 +57,10 @@ def check_procedure(site: Site, cases: Sequence[Case]) -> list[Scenario]:
     return scenarios
 
 
-@pytest.mark.ci
 def test_no_row_is_lost_if_a_crashed_former_primary_boots_after_a_rebuild(site: Site) -> None:
     check_procedure(site, [FORMER_PRIMARY_BOOTS])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("recovery", ["restore", "rebuild"])
 def test_no_row_is_lost_to_a_former_primary_that_still_runs_and_no_working_primary_is_stopped(
     site: Site, recovery: str
@@ -84,7 +82,6 @@ def test_no_row_is_lost_to_a_former_primary_that_still_runs_and_no_working_prima
         scenario.assert_primary_was_not_stopped()
 
 
-@pytest.mark.long
 def test_rows_are_lost_without_the_sentence_that_powers_off_a_frozen_former_primary(site: Site) -> None:
     (scenario,), _ = play_until_etcd_is_back(
         site, [FORMER_PRIMARY_WAKES_UP], lambda text: re.sub(r" +Power off each node.*\n", "", text)
@@ -93,7 +90,6 @@ def test_rows_are_lost_without_the_sentence_that_powers_off_a_frozen_former_prim
         scenario.assert_no_rows_lost()
 
 
-@pytest.mark.long
 def test_conflicting_evidence_halts_only_its_own_cluster(site: Site) -> None:
     split_brain = FORMER_PRIMARY_BOOTS._replace(
         crashes_only_patroni=True, primary="stopped", has_split_brain=True
@@ -106,7 +102,6 @@ def test_conflicting_evidence_halts_only_its_own_cluster(site: Site) -> None:
     assert "Maintenance mode: on" in halted.operator.nodes[0].run_commands(["patronictl list"])
 
 
-@pytest.mark.long
 def test_steps_of_release_0_7_lose_rows_if_a_crashed_former_primary_boots(site: Site) -> None:
     (scenario,), _ = play_until_etcd_is_back(site, [FORMER_PRIMARY_BOOTS])
     scenario.operator.resume_as_in_release_0_7()
@@ -114,7 +109,6 @@ def test_steps_of_release_0_7_lose_rows_if_a_crashed_former_primary_boots(site: 
         scenario.assert_no_rows_lost()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("batch", range(BATCHES))
 @pytest.mark.parametrize("recovery", ["restore", "rebuild"])
 def test_no_row_is_lost_in_any_pair_of_circumstances(site: Site, recovery: str, batch: int) -> None:

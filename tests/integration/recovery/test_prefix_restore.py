@@ -221,6 +221,7 @@ def test_keys_named_initialize_and_config_are_restored_unless_they_have_patronis
     assert member.read_values() == shop
 
 
+@pytest.mark.long
 def test_value_that_is_too_large_for_a_guarded_write_is_skipped_and_named(
     each_etcd: Path, start: StartMember
 ) -> None:
@@ -244,6 +245,7 @@ def test_value_that_is_too_large_for_a_guarded_write_is_skipped_and_named(
     assert source.start_restore(snapshot).compare() == {"equal": 6}
 
 
+@pytest.mark.long
 def test_transactions_are_split_for_an_etcd_that_accepts_few_operations(
     etcd: Path, start: StartMember
 ) -> None:
@@ -254,6 +256,7 @@ def test_transactions_are_split_for_an_etcd_that_accepts_few_operations(
     assert (run.write().restored, member.read_values()) == (30, build_keys(30))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "version",
     [tools.SUPPORTED_ETCD_VERSIONS[0], pytest.param(images.BOOKWORM.etcd_version, marks=pytest.mark.long)],
@@ -324,6 +327,7 @@ def test_batch_is_repeated_after_a_lost_response_without_writing_twice(
     assert [pair.version for pair in member.client.get_all_response().kvs] == [1, 1, 1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value_bytes", [200, 1000, 2100])
 def test_keys_that_exceed_the_quota_are_refused_before_any_write(
     etcd: Path, start: StartMember, value_bytes: int
@@ -406,6 +410,7 @@ def test_nothing_is_written_if_the_snapshot_before_an_overwrite_fails(etcd: Path
     assert member.read_values() == build_keys(1, b"new")
 
 
+@pytest.mark.long
 def test_restore_survives_the_loss_of_the_leader_and_is_refused_without_a_quorum(
     hand_made: Callable[[int], UnmanagedCluster],
     etcd: Path,

@@ -49,6 +49,7 @@ def test_removed_leader_hands_over_the_leadership_and_exits(stack: ProcessStack)
     )
 
 
+@pytest.mark.ci
 def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -71,6 +72,7 @@ def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
     assert stack.list_termination_protected_members() == []
 
 
+@pytest.mark.long
 def test_stack_with_a_dead_cluster_can_be_deleted(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:

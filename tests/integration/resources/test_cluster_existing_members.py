@@ -110,6 +110,7 @@ def test_localhost_peer_url_is_refused_and_the_suggested_command_fixes_it(
     assert wait_for_voter_names(old) == ["etcd-1", "old"]
 
 
+@pytest.mark.long
 def test_localhost_client_url_is_refused_and_the_suggested_option_fixes_it(
     start: StartMember, join: CreateStack
 ) -> None:
@@ -123,6 +124,7 @@ def test_localhost_client_url_is_refused_and_the_suggested_option_fixes_it(
     assert wait_for_voter_names(old) == ["etcd-1", "old"]
 
 
+@pytest.mark.long
 def test_one_reachable_client_url_is_enough(
     start: StartMember, join: CreateStack, addresses: list[str]
 ) -> None:
@@ -153,6 +155,7 @@ def test_the_name_of_a_member_counts_only_outside_the_stack(
     }
 
 
+@pytest.mark.long
 def test_dead_unmanaged_member_is_reported_before_an_instance_is_created(
     start: StartMember, join: CreateStack
 ) -> None:

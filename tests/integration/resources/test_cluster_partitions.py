@@ -271,6 +271,7 @@ def apart(stack: NamespacedStack) -> Iterator[NamespacedStack]:
     assert stack.find_lost_writes() == []
 
 
+@pytest.mark.long
 def test_partitioned_leader_is_succeeded_and_later_rejoins(apart: NamespacedStack) -> None:
     apart.health_timeout = 2.0
     old = apart.wait_for_leader()
@@ -281,6 +282,7 @@ def test_partitioned_leader_is_succeeded_and_later_rejoins(apart: NamespacedStac
     assert "is not healthy" in apart.deploy(4).reason
 
 
+@pytest.mark.long
 def test_a_function_that_is_cut_off_changes_nothing(apart: NamespacedStack) -> None:
     apart.health_timeout = 2.0
     before = apart.observe_cluster().members
@@ -312,7 +314,8 @@ def test_healing_does_not_restart_a_leader_that_only_the_function_cannot_reach(
     assert apart.wait_for_leader() == leader
 
 
-@pytest.mark.parametrize("fault", ["deafen", pytest.param("silence", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["deafen", "silence"])
 def test_one_way_packet_loss_blocks_a_resize_until_it_ends(apart: NamespacedStack, fault: str) -> None:
     apart.health_timeout = 2.0
     leader = apart.wait_for_leader()
@@ -324,6 +327,7 @@ def test_one_way_packet_loss_blocks_a_resize_until_it_ends(apart: NamespacedStac
     apart.resize(2)
 
 
+@pytest.mark.long
 def test_member_is_replaced_over_slow_links(apart: NamespacedStack) -> None:
     apart.network.set_qdisc(*SLOW_LINK_QDISC)
     apart.resize(3, Replace2="green")

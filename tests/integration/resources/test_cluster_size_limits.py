@@ -15,7 +15,7 @@ from etcd_resize.etcd.client import EtcdClient
 from tests.support.processes.etcd import wait_for_healthy_cluster
 from tests.support.processes.process_stack import ProcessStack
 
-pytestmark = [pytest.mark.ci, pytest.mark.integration]
+pytestmark = [pytest.mark.long, pytest.mark.integration]
 
 SMALL_QUOTA_BYTES, LARGE_QUOTA_BYTES = "100000000", "1000000000"
 LARGE_VALUE = "x" * 1_000_000

@@ -93,6 +93,7 @@ def test_one_refusal_names_all_parameters_that_pigsty_needs(prepare: Prepare, ve
     assert "did not reveal" not in warnings
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("layout", "cause"),
     [
@@ -145,6 +146,7 @@ def test_client_cert_auth_stays_on_while_logins_depend_on_it(prepare: Prepare) -
     assert "set ClientCertAuth=on" in stack.send_settings_event(ClientCertAuth="off", **LOGIN)["Warnings"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("trusted", "uploaded"), [("ca", ["ca"]), ("root", ["root", "ca"])])
 def test_intermediate_ca_and_its_revocations_apply_without_client_cert_auth(
     prepare: Prepare, tmp_path: Path, trusted: str, uploaded: list[str]

@@ -391,6 +391,7 @@ OVERFLOW_SCRIPT = "document.documentElement.scrollWidth > document.documentEleme
 BACKGROUND_COLOUR_SCRIPT = "getComputedStyle(document.body).backgroundColor"
 
 
+@pytest.mark.ci
 @pytest.mark.stack
 def test_browser_shows_members_and_events_and_controls_a_machine(
     browser: Browser, cloud: StackClient, stack: str

@@ -21,7 +21,7 @@ from playground.load.writer import WriterTiming
 from playground.machines.machines import Machine
 from tests.playground.demo.fake_playground import FakePlayground, JournalingStack
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.long, pytest.mark.integration]
 
 
 class DemoHarness:
@@ -101,7 +101,6 @@ def test_run_in_which_the_leader_leaves_succeeds_and_is_reported(run: DemoHarnes
     assert "An etcd cluster resized: 1 → 2 → 1" in (tmp_path / "demo/report.html").read_text()
 
 
-@pytest.mark.ci
 def test_a_leader_dies_and_is_replaced(run: DemoHarness) -> None:
     result = run(3, kind="replace")
     assert result["problems"] == []

@@ -81,6 +81,7 @@ def test_externally_deleted_or_changed_key_counts_as_lost(
     ]
 
 
+@pytest.mark.long
 def test_no_write_fails_when_the_leader_is_killed(begin: StartCluster, connections: Connections) -> None:
     cluster, observer, writer = begin(3)
     wait_for_more_writes(writer, 50)
@@ -102,6 +103,7 @@ def test_no_write_fails_when_the_leader_is_killed(begin: StartCluster, connectio
     )
 
 
+@pytest.mark.long
 def test_no_write_fails_while_one_of_three_is_paused(begin: StartCluster) -> None:
     cluster, observer, writer = begin(3)
     wait_for_more_writes(writer, 50)
@@ -118,6 +120,7 @@ def test_no_write_fails_while_one_of_three_is_paused(begin: StartCluster) -> Non
     assert any("DEADLINE_EXCEEDED" in error for error in writer.ledger.errors)
 
 
+@pytest.mark.long
 def test_write_fails_if_all_members_are_down_for_longer_than_the_timeout(begin: StartCluster) -> None:
     cluster, observer, writer = begin(1, WriterTiming(attempt_timeout=0.2, total_timeout=0.5))
     wait_for_more_writes(writer, 20)

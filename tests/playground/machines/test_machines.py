@@ -19,7 +19,7 @@ from tests.support.machines.containers import is_member_healthy
 from tests.support.processes.addresses import PLAYGROUND_NETWORK
 from tests.support.stacks.instances import list_machine_events, set_termination_protection
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 IMAGE_SSM_PARAMETER = "/aws/service/debian/release/13/latest/arm64"
 

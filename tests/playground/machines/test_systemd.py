@@ -32,7 +32,7 @@ DROP_IN_DIRECTORY = f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d"
 TIMEOUT_SECONDS = 60.0
 
 
-@pytest.fixture(params=["process", pytest.param("container", marks=pytest.mark.ci)])
+@pytest.fixture(params=["process", pytest.param("container", marks=pytest.mark.long)])
 def run(
     request: pytest.FixtureRequest, etcd: Path, addresses: list[str], tmp_path: Path
 ) -> Iterator[RunCommand]:

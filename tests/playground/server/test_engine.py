@@ -15,7 +15,7 @@ from playground.client.account import to_api_parameters
 from playground.host.waiting import wait_until
 from tests.playground.stack_client import StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 TEMPLATE_HEADER = """
 Parameters:

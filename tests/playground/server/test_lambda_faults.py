@@ -19,7 +19,7 @@ from playground.client.local import Playground
 from playground.client.profiles import apply_quota_profile
 from playground.host.waiting import wait_until
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 FUNCTION_CODE = """
 import os, sys, time

@@ -9,7 +9,7 @@ import pytest
 
 from tests.playground.stack_client import StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 COMMON_PARAMETERS = """
 Parameters:

@@ -12,7 +12,7 @@ from etcd_resize_cli import __main__ as command
 from playground.load.world import World
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 
 def test_a_failed_creation_is_explained_without_optional_fields(

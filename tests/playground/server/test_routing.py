@@ -18,7 +18,7 @@ from playground.machines.process_machine import simulate_download_error_if_unrea
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 PROBE_FUNCTION_CODE = """
 import os, socket, urllib.request

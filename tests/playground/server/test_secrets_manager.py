@@ -14,7 +14,7 @@ from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle, SecretV
 from etcd_resize_cli.errors import CommandError
 from playground.client.local import Playground
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.ci, pytest.mark.stack]
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from botocore.exceptions import ClientError
 
 from tests.playground.stack_client import StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 
 def test_default_vpc_matches_that_of_a_new_aws_account(cloud: StackClient) -> None:

@@ -13,7 +13,7 @@ from playground.host.waiting import wait_until
 from playground.machines.machines import Machine, is_paused
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 ZONE = "us-east-1a"
 

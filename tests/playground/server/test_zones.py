@@ -12,7 +12,7 @@ from playground.host.waiting import wait_until
 from tests.playground.stack_client import StackClient
 from tests.support.stacks.dns_lookup import resolve_records
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 Record = dict[str, Any]
 

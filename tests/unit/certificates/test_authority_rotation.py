@@ -170,6 +170,7 @@ def test_authority_step_that_breaks_trust_is_refused(now: str, refused: str, ste
         world.send_settings_event(TlsAuthorities=refused)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("step", ROTATION_STEPS[1:])
 def test_authority_rotation_completes_after_crash_at_any_change(step: str) -> None:
     def rotate_with_crash(survived_changes: int) -> int:
@@ -196,6 +197,7 @@ def test_authority_rotation_completes_after_crash_at_any_change(step: str) -> No
         rotate_with_crash(survived_changes)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("step", ROTATION_STEPS[1:])
 def test_authority_rotation_can_be_rolled_back_at_any_change(step: str) -> None:
     before = ROTATION_STEPS[ROTATION_STEPS.index(step) - 1]

@@ -66,7 +66,7 @@ def test_crash_after_any_change_unprotects_instances_of_nonmembers(
 
 
 @pytest.mark.parametrize("tls", ["off", "on"])
-@pytest.mark.parametrize("scenario", [create, replace_all, delete])
+@pytest.mark.parametrize("scenario", [create, pytest.param(replace_all, marks=pytest.mark.ci), delete])
 def test_retry_after_crash_at_any_change_has_same_result(
     scenario: Callable[[CrashableStack], Callable[[], object]], tls: str
 ) -> None:

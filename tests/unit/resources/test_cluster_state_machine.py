@@ -16,6 +16,7 @@ from tests.support.fakes.resize_state_machine import (
 )
 
 
+@pytest.mark.ci
 @pytest.mark.timeout(600)
 @pytest.mark.hypothesis
 def test_random_sequences() -> None:
