@@ -57,8 +57,9 @@ def is_inline_command_read(page: str, prefix: str, sources: Iterable[str]) -> bo
 def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
     """Yield the page, the command, and whether a test reads it, for each command in a code block or in running text."""
     for page in DOC_PAGES:
+        sources = [source for source in TEST_SOURCES if f'"{page}"' in source]
         for section, sections in read_command_blocks(page).items():
-            is_tested = is_section_read(page, section, TEST_SOURCES)
+            is_tested = is_section_read(page, section, sources)
             for lines in sections:
                 joined = "\n".join(lines).replace("\\\n", " ")
                 yield from (
@@ -66,7 +67,7 @@ def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
                     for line in joined.splitlines()
                 )
         for prefix in INLINE_COMMAND_PREFIXES:
-            is_tested = is_inline_command_read(page, prefix, TEST_SOURCES)
+            is_tested = is_inline_command_read(page, prefix, sources)
             yield from (
                 (page, command, is_tested) for command in read_commands_inline(page, prefix) if " " in command
             )

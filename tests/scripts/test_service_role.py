@@ -75,15 +75,22 @@ def test_template_requires_the_revision_of_the_role() -> None:
     assert newer == "ServiceRoleRevision: 99}"
 
 
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
-def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_revision(archive: Path) -> None:
-    revisions = {
+@pytest.fixture(scope="module")
+def revisions() -> dict[Path, int]:
+    """Return the revision of the service role of each release that has one, by the release's archive."""
+    return {
         path: int(match[1])
         for path in files.list_release_archives()
         if (
             match := service_role.REVISION_PATTERN.search(files.read_archive_files(path).get("role.yaml", ""))
         )
     }
+
+
+@pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
+def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_revision(
+    archive: Path, revisions: dict[Path, int]
+) -> None:
     required = get_required_role_revision(
         files.load_template(files.read_archive_files(archive), "template.yaml")
     )

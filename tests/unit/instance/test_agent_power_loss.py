@@ -38,7 +38,9 @@ class FakeInstance:
         # The real sync would wait for the files of all other tests, and a kill loses no cached data anyway.
         programs = {"rm": "/bin/rm", "mv": "/bin/mv", "sync": "true"}
         stubs = {name: POWER_LOSS_STUB.format(program=programs[name], step=cut) for name in programs}
-        for name, text in {**stubs, "systemctl": "#!/bin/sh\n", "etcdutl": ETCDUTL_STUB}.items():
+        # The check of the data pauses before it fails, only to slow down systemd's restarts.
+        stubs |= dict.fromkeys(("systemctl", "sleep"), "#!/bin/sh\n")
+        for name, text in {**stubs, "etcdutl": ETCDUTL_STUB}.items():
             (top / "bin" / name).write_text(text)
             (top / "bin" / name).chmod(0o755)
         install_agent(top)
