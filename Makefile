@@ -190,10 +190,11 @@ costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cl
 # ---- tests and checks ----
 
 # The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
-# etcd version or root for container machines. The summary lists the skipped tests. Each target installs the tools that
-# its tests need, so that it also works as the first command in a fresh clone.
+# etcd version or root for container machines. The summary lists the skipped tests, the slowest tests and the time of
+# each folder. Each target installs the tools that its tests need, so that it also works as the first command in a fresh
+# clone.
 WORKERS := 2
-TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
+TEST = @$(PY) -m pytest -rfEs --durations 15 --numprocesses $(WORKERS) --no-loadscope-reorder
 
 # Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy. The slower tests keep
 # two workers, because their real clients have timeouts of a few seconds.

@@ -5,9 +5,10 @@ from __future__ import annotations
 import gc
 import signal
 import urllib.request
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 
 import pytest
@@ -62,6 +63,20 @@ def pytest_collection_finish() -> None:
     """Prevent the garbage collector from repeatedly scanning all collected modules and tests."""
     gc.freeze()
     gc.set_threshold(50_000)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Print the time that the tests of each folder took, if ``--durations`` asks for the slowest tests."""
+    if config.getoption("durations") is None:
+        return
+    seconds_by_folder = defaultdict[str, float](float)
+    for report in chain.from_iterable(terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            folder = "/".join(report.nodeid.split("/")[:2])
+            seconds_by_folder[folder] += report.duration
+    terminalreporter.write_sep("=", "durations by folder, summed over all workers")
+    for folder, seconds in sorted(seconds_by_folder.items(), key=lambda entry: -entry[1]):
+        terminalreporter.write_line(f"{seconds:7.1f}s {folder}")
 
 
 @pytest.hookimpl(optionalhook=True)
