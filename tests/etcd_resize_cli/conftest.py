@@ -30,8 +30,8 @@ def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def fast_fake_stacks() -> Iterator[None]:
-    """Speed up a test that creates fake stacks, in the same way as in tests/unit."""
+    """Speed up the tests that create fake stacks, in the same way as in tests/unit."""
     with speed_up_fake_stacks():
         yield

@@ -30,8 +30,6 @@ from tests.support.fakes.interleaving import Interleaving
 from tests.support.fakes.outage_scenario import Scenario
 from tests.support.fakes.simulated_recovery import SimulatedOperations
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 Fault = tuple[Any, ...]
 """The arguments of ``Scenario.inject_fault``."""
 CaseT = TypeVar("CaseT")

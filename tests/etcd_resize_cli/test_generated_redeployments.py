@@ -31,8 +31,6 @@ from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.recovery_stacks import request_recovery, take_fake_snapshot, terminate_members
 from tests.support.fakes.stack import FakeStack
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 GIB = 1024**3
 X86_IMAGE, NEWER_IMAGE = "ami-00000000000000086", "ami-00000000000000002"
 IMAGE_NAMES = {

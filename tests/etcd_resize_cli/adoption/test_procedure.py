@@ -21,8 +21,6 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from tests.support.fakes.stack import FakeMachine, FakeStack
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
 OWN_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
 STACK = Stack("etcd", "id", "UPDATE_COMPLETE", {"VpcId": "vpc-1"}, {"ClientEndpoints": "endpoints"})

@@ -25,8 +25,6 @@ from tests.support.fakes.etcd import FakeGateway
 from tests.support.fakes.failure_scenarios import MonitoredStack, slow_down_third_member
 from tests.support.fakes.situations import format_headline, parse_situation
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 MIB, GIB = 1024**2, 1024**3
 FULL_DISK = {"disk_free_bytes": 0, "disk_total_bytes": 20 * GIB}
 DAMAGED_LOG = {"fatal_error": "walpb: crc mismatch"}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from unittest.mock import Mock
 
-import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.maintenance.report.document import serialize_report
@@ -15,8 +14,6 @@ from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.support.fakes.situations import parse_situation
-
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
 
 
 def test_console_is_quoted_for_a_running_instance_whose_agent_is_silent() -> None:

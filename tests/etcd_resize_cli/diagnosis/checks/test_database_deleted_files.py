@@ -17,8 +17,6 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.support.fakes.situations import parse_situation
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 
 def observe_deleted_files(world: MonitoredStack, file: str, version: str = "3.6.17") -> Situation:
     """Return the situation after a file of etcd-1 and etcd-2 was deleted."""

@@ -15,8 +15,6 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.fakes.failure_scenarios import MonitoredStack, raise_nospace_alarm, slow_down_third_member
 from tests.support.fakes.situations import parse_situation
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 MIB, QUOTA_BYTES = 1024**2, 2 * 1024**3
 PARAMETERS = {"InstanceType": "t4g.small", "AutoCompactionMode": "periodic", "AutoCompactionRetention": "1h"}
 PAUSED = CpuSample(wait_percent=83, pause_milliseconds=500)

@@ -12,8 +12,6 @@ from etcd_resize_cli.diagnosis.json_status import build_status_document
 from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, MonitoredStack, build_scenario_report
 from tests.support.fakes.situations import parse_situation
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 PEER_RULE = Rule("sg-1", "ingress", range(2379, 2381), "sg-1", MEMBER_GROUP)
 PROMETHEUS_RULE = Rule("sg-1", "ingress", range(2381, 2382), "sg-2")
 EXISTING_MEMBERS_RULE = Rule("sg-1", "ingress", range(2379, 2381), "sg-3")

@@ -30,8 +30,6 @@ from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.support.fakes.situations import parse_situation
 from tests.support.fakes.zone_layouts import build_layout
 
-pytestmark = pytest.mark.usefixtures("fast_fake_stacks")
-
 NOW = 1_700_000_000.0
 NO_CAPACITY = (
     "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested (b)."
