@@ -183,6 +183,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         assert connections.read(restored.endpoints[0], b"k", b"l", 5) == {b"kept": b"by the snapshot"}
 
 
+@pytest.mark.long
 def test_restore_with_older_instances_works_or_is_refused_without_changes(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
