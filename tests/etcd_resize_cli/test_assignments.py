@@ -122,6 +122,7 @@ def test_refusal_of_a_parameter_names_the_character(
     assert cause in capsys.readouterr().err
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("template", ["template.yaml", "role.yaml", "prefix-role.yaml"])
 def test_no_character_of_a_valid_value_is_refused(template: str) -> None:
     declarations = release_files.load_template(template)["Parameters"]

@@ -236,6 +236,7 @@ EXPECTED_CORRECTIONS = {
 """The lines that must be corrected after a single action. All other deployments must succeed as they are."""
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("file", "action"),
     [
@@ -252,6 +253,7 @@ def test_file_is_deployed_again_after_each_action(file: str, action: str) -> Non
     assert redeploy_and_recover(FILES[file], [action]) == EXPECTED_CORRECTIONS.get((file, action), [])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 60))]
 )

@@ -56,6 +56,7 @@ CASES = {
 }
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_only_an_objection_at_the_terminal_cancels(case: Case) -> None:
     keyboard, terminal = os.openpty()

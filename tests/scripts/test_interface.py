@@ -35,6 +35,7 @@ NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
 """The parameters that accept fewer values than before, each with an example that AWS refused anyway."""
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("before", "after", "expected"),
     [

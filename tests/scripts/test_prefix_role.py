@@ -213,6 +213,7 @@ def get_resource_type(arn: str) -> str:
     return arn.split(":", 5)[5].partition("/")[0]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("principal", PRINCIPALS)
 def test_only_zones_and_endpoints_of_another_stack_can_be_changed(principal: str) -> None:
     allowed = find_allowed_on_foreign_resources(principal, is_tagged=True)
@@ -225,6 +226,7 @@ def test_only_zones_and_endpoints_of_another_stack_can_be_changed(principal: str
     assert "route53:changeresourcerecordsets" not in allowed
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("principal", PRINCIPALS)
 def test_resources_without_tags_are_protected_unless_they_are_parts_of_the_network(principal: str) -> None:
     allowed = find_allowed_on_foreign_resources(principal, is_tagged=False)

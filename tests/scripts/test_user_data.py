@@ -40,6 +40,7 @@ def run_user_data_command(command: str, file: Path) -> subprocess.CompletedProce
     )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("commands", [DOCUMENTED_COMMANDS, MAKE_COMMANDS])
 def test_user_document_is_printed_unchanged_before_the_stack_document(
     commands: list[str], tmp_path: Path

@@ -43,6 +43,7 @@ def start(server: ForkServer, tmp_path: Path) -> Iterator[Start]:
         )
 
 
+@pytest.mark.ci
 def test_concurrent_processes_have_their_own_environment_and_streams(start: Start, tmp_path: Path) -> None:
     names = [letter * 100_000 for letter in "abcdefgh"]  # Each request is longer than one read.
     with ThreadPoolExecutor(len(names)) as pool:

@@ -140,6 +140,7 @@ def test_members_that_accept_any_peer_are_outdated_until_replaced(
     assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "etcd-3 (PeerNameCheck)"
 
 
+@pytest.mark.ci
 def test_chain_and_revocation_list_of_an_intermediate_ca_survive_the_import(tmp_path: Path) -> None:
     for name in ("root", "ca"):
         issue_certificate(tmp_path, name, "root", IS_CA)

@@ -76,6 +76,7 @@ def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_pa
     assert "=new" not in instance.read_effective_command() or (tmp_path / "data/member/wal").exists()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("step", range(1, 25))
 def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
     instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")

@@ -165,6 +165,7 @@ def test_changed_command_is_refused(member: Member) -> None:
             AgentClient().send_command(IDENTITY, changed)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("signer", ["application", "member", "other cluster", "without the functions' key"])
 def test_command_of_an_application_a_member_or_another_cluster_is_refused(
     member: Member, signer: str
@@ -282,6 +283,7 @@ def test_older_crl_does_not_replace_newer_one(member: Member) -> None:
         assert member.read_files()["revoked.crl"] == newest
 
 
+@pytest.mark.ci
 def test_new_authorities_restart_etcd_and_replace_the_old_one_as_signer(member: Member) -> None:
     old, new = member.authority, pki.create_ca("etcd", NOW, 2)
 

@@ -98,6 +98,7 @@ def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(insta
     assert "is a copy of i-1" in refused.value.stdout
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("variable", "recorded"), [("iid-datasource-none", "iid-datasource-none"), ("", "i-1"), ("", "")]
 )
@@ -210,6 +211,7 @@ def test_log_level_cannot_hide_lines_that_agent_waits_for(
 DEFAULTS_FILE, CONFIG_FILE = "/etc/default/etcd", "/etc/etcd/etcd.conf.yml"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("path", "text", "sentence"),
     [

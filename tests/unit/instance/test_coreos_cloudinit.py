@@ -169,6 +169,7 @@ def test_unit_missing_from_image_does_not_prevent_join(instance: FakeInstance) -
     assert "etcd-prepare" in instance.read("commands")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("variables", "file", "own"),
     [

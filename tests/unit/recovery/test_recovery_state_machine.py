@@ -415,6 +415,7 @@ def test_random_sequences(seed_value: int) -> None:
     run_random_sequences(seed_value=seed_value)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("event", ["kill", "kill and roll back", "stop"])
 @pytest.mark.parametrize("phase", PHASES)
 def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: str) -> None:

@@ -68,6 +68,7 @@ def count_free_bytes(attributes: dict[str, str]) -> int:
     return response.compute_free_response_bytes(str(NEW_MEMBER), STACK_ID, "Member", attributes)
 
 
+@pytest.mark.ci
 @FOR_EACH_DIALECT
 @pytest.mark.parametrize("tls", ["off", "on"])
 def test_user_data_over_response_limit_goes_to_bucket(dialect: str, tls: str) -> None:
