@@ -41,10 +41,10 @@ class CurrentStep:
     """How long ago the step began."""
 
     def __str__(self) -> str:
-        reason = f": {self.waiting_for}" if self.waiting_for else ""
-        if self.step == WAIT_STEP:
-            return f"Current step: waiting for {self.seconds} s{reason}"
-        return f"Current step: {self.step}, {'waiting ' if reason else ''}for {self.seconds} s{reason}"
+        if not self.waiting_for:
+            return f"Current step: {self.step} (started {self.seconds} s ago)"
+        step = "" if self.step == WAIT_STEP else f"{self.step}, "
+        return f"Current step: {step}waiting for {self.seconds} s: {self.waiting_for}"
 
 
 def fetch_current_step(account: Account, stack: Stack) -> CurrentStep | None:

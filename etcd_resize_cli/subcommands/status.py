@@ -129,7 +129,7 @@ def _observe_until_healthy(
     account: Account, name: str, arguments: argparse.Namespace
 ) -> tuple[Stack, Situation, list[StackFailure]]:
     """Observe the stack, repeat that for up to ``--wait`` seconds until it is healthy, and return the last result."""
-    deadline, last_headline = time.monotonic() + arguments.wait, ""
+    deadline, last_headline, last_step = time.monotonic() + arguments.wait, "", None
     while True:
         stack = stacks.get_stack(account, name)
         with ThreadPoolExecutor() as pool:
@@ -151,6 +151,10 @@ def _observe_until_healthy(
                 f"Waiting for up to {seconds_left:.0f} s more ({stack.status}). {headline}", file=sys.stderr
             )
         last_headline = headline
+        step = fetch_current_step(account, stack)
+        if step and (step.step, step.waiting_for) != last_step:
+            print(step, file=sys.stderr)
+            last_step = step.step, step.waiting_for
         time.sleep(min(WAIT_INTERVAL_SECONDS, seconds_left))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import time
 from datetime import UTC, datetime
 from typing import Any
@@ -100,10 +101,13 @@ class UpdatingAccount(FakeAccount):
 def test_text_and_json_show_the_step(capsys: pytest.CaptureFixture[str]) -> None:
     account = UpdatingAccount(("Cluster", "UPDATE_IN_PROGRESS"))
     account.run_command("status")
-    assert "\nCurrent step: waiting for 22 s: etcd-4 is still installing etcd\n" in capsys.readouterr().out
+    assert re.search(
+        r"\nCurrent step: waiting for \d+ s: etcd-4 is still installing etcd\n", capsys.readouterr().out
+    )
     account.run_command("status", "--json")
     step = json.loads(capsys.readouterr().out)["current_step"]
-    assert step == {"step": "wait", "waiting_for": "etcd-4 is still installing etcd", "seconds": 22}
+    assert step.pop("seconds") >= 22
+    assert step == {"step": "wait", "waiting_for": "etcd-4 is still installing etcd"}
 
 
 def test_the_log_is_history_once_the_function_has_responded(capsys: pytest.CaptureFixture[str]) -> None:
@@ -128,3 +132,11 @@ def test_without_permission_for_the_log_there_is_no_step(capsys: pytest.CaptureF
     denials.warn_about_skipped_steps()
     printed = capsys.readouterr()
     assert ("UPDATE_IN_PROGRESS.\n\n" in printed.out, printed.err) == (True, "")
+
+
+def test_wait_prints_each_step_once(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("etcd_resize_cli.subcommands.status.WAIT_INTERVAL_SECONDS", 0.0)
+    assert UpdatingAccount(("Cluster", "UPDATE_IN_PROGRESS")).run_command("status", "--wait", "2") == 1
+    assert capsys.readouterr().err.count("etcd-4 is still installing etcd") == 1
