@@ -562,14 +562,6 @@ def read_function_certificate_expiry(key_store: KeyStore, cluster: str) -> float
     return float(json.loads(stored).get("expires", 0)) if stored else 0.0
 
 
-def parse_certificate_expiry(certificate: str) -> float | None:
-    """Return the expiry of a PEM certificate in seconds since the epoch, or None if it is missing or malformed."""
-    try:
-        return pki.parse_certificate(certificate).expires if certificate else None
-    except ValueError:
-        return None
-
-
 def _build_ca_rotation_error(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
     """Build the error for a change of CAs that is impossible in one step. Its remedy lists the necessary steps."""
     old = trusted[0]
