@@ -10,7 +10,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.model.certificate_expiry import parse_certificate_expiry
 
 
-@pytest.mark.parametrize("year", [2026, 2048, 2060])
+@pytest.mark.parametrize("year", [1990, 2026, 2048, 2060])
 def test_expiry_is_read_in_both_encodings_of_a_time(year: int) -> None:
     now = datetime(year, 5, 6, 7, 8, 9, tzinfo=UTC).timestamp()
     authority = pki.create_ca("etcd", now)
