@@ -47,7 +47,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
 
     The repairs stop the instances of an old cluster, restore instance tags, enable schedules, replace a slow leader,
     delete orphaned instances, and resend the revocation list. If the cluster has a quorum, they also include those
-    that need etcd's API.
+    that need etcd's API. Otherwise, they renew the certificates if those keep the members from answering.
     """
     yield from fencing.plan_stopping_abandoned_instances(account, situation)
     if untagged := [instance for instance in situation.instances if not instance.has_provider_tag]:
@@ -79,6 +79,19 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     if situation.report.has_quorum:
         yield from _plan_etcd_repairs(account, stack, situation)
+    elif any(
+        problem.kind == "certificate"
+        for problem in (*situation.report.findings.problems, *situation.report.causes)
+    ):
+        yield Repair(
+            "renew the certificates", partial(_renew_certificates_and_wait_for_quorum, account, stack)
+        )
+
+
+def _renew_certificates_and_wait_for_quorum(account: Account, stack: Stack) -> None:
+    """Renew the certificates through the agents, and give the members time to reconnect. A timeout is no error."""
+    send_request(account, stack, RenewStackCertificates())
+    poll_until(lambda: fetch_health_report(account, stack).has_quorum, ELECTION_TIMEOUT_SECONDS)
 
 
 def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:

@@ -1,4 +1,4 @@
-"""Test how ``repair`` moves the leadership away from a slow leader."""
+"""Test how ``repair`` moves the leadership away from a slow leader, and renews expired certificates."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
-from tests.support.fakes.health_reports import SLOW_READ, build_report
+from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_problems, build_report
 from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
 from tests.support.fakes.situations import parse_situation
 
@@ -51,3 +52,16 @@ def test_leadership_stays_if_another_member_was_elected_during_the_confirmation(
 def test_transfer_is_refused_if_the_other_voters_have_stopped_responding() -> None:
     with pytest.raises(CommandError, match="no other voter can take over"):
         repair_slow_leader(FOLLOWS_FIRST, SILENT, SILENT)
+
+
+def test_expired_certificates_are_renewed_although_they_hide_the_quorum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    report = build_health_report(problems=build_problems("certificate", ""), has_quorum=False)
+    send_request, fetch_report = Mock(), Mock(return_value=Mock(has_quorum=True))
+    monkeypatch.setattr(cluster_repair, "send_request", send_request)
+    monkeypatch.setattr(cluster_repair, "fetch_health_report", fetch_report)
+    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), parse_situation(report))
+    repair.perform()
+    assert isinstance(send_request.call_args.args[2], RenewStackCertificates)
+    assert fetch_report.called

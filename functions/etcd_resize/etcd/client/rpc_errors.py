@@ -106,7 +106,10 @@ def unwrap_rpc_error(error: BaseException) -> grpc.RpcError:
 
 
 _TLS_ERROR_EXPLANATIONS = (
-    ("CERTIFICATE_VERIFY_FAILED", "the member's certificate is from another certificate authority"),
+    (
+        "CERTIFICATE_VERIFY_FAILED",
+        "the member's certificate is from another certificate authority, or has expired",
+    ),
     ("Hostname Verification", "the member's certificate is for another address"),
     ("WRONG_VERSION_NUMBER", "the member does not use TLS"),
     ("Unwrap failed", "the member does not accept the function's certificate"),
