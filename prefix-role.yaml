@@ -129,7 +129,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '26'}
+        - {Key: 'etcd-resize:revision', Value: '27'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
         - {Key: 'etcd-resize:prefix', Value: !Ref Prefix}
@@ -325,7 +325,7 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:layer:${Prefix}PackagesArm64*'
               - !Sub 'arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:layer:${Prefix}PackagesX8664*'
           - Effect: Allow # For volumes, if the account encrypts them or the image with a customer managed key.
-            Action: [kms:CreateGrant, kms:Decrypt, kms:GenerateDataKeyWithoutPlaintext, 'kms:ReEncrypt*']
+            Action: [kms:CreateGrant, kms:Decrypt, kms:DescribeKey, kms:GenerateDataKeyWithoutPlaintext, 'kms:ReEncrypt*']
             Resource: !Sub arn:${AWS::Partition}:kms:*:${AWS::AccountId}:key/*
             Condition: {StringLike: {'kms:ViaService': ec2.*}}
           - Effect: Allow # CloudFormation may not put its own tags on network interfaces (coverage-roadmap, issue 1143)

@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '26'}
+        - {Key: 'etcd-resize:revision', Value: '27'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -272,7 +272,7 @@ Resources:
             Resource: '*'
             Condition: {'ForAnyValue:StringLike': {'kms:ResourceAliases': alias/*}}
           - Effect: Allow # For volumes, if the account encrypts them or the image with a customer managed key.
-            Action: [kms:CreateGrant, kms:Decrypt, kms:GenerateDataKeyWithoutPlaintext, 'kms:ReEncrypt*']
+            Action: [kms:CreateGrant, kms:Decrypt, kms:DescribeKey, kms:GenerateDataKeyWithoutPlaintext, 'kms:ReEncrypt*']
             Resource: !Sub arn:${AWS::Partition}:kms:*:${AWS::AccountId}:key/*
             Condition: {StringLike: {'kms:ViaService': ec2.*}}
           - Effect: Allow # Resources that only earlier releases create, and that an update deletes.

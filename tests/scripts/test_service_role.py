@@ -26,7 +26,11 @@ from scripts.service_role.statements import (
 
 TEMPLATES = service_role.load_cluster_templates()
 ROLE_TEMPLATE_TEXT = service_role.ROLE_TEMPLATE_FILE.read_text(encoding="utf-8")
-ROLE_RESOURCES = yaml.load(ROLE_TEMPLATE_TEXT, TemplateLoader)["Resources"]  # noqa: S506 - it is a safe loader
+RESOURCES_BY_ROLE = {
+    file.stem: yaml.load(text, TemplateLoader)["Resources"]  # noqa: S506 - it is a safe loader
+    for file, text in service_role.read_role_templates().items()
+}
+for_both_roles = pytest.mark.parametrize("role", RESOURCES_BY_ROLE)
 MAX_POLICY_LENGTH = 6144
 """IAM's size limit for a managed policy
 (https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html)."""
@@ -44,16 +48,15 @@ def as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def _get_policy_statements(resource: str) -> list[dict[str, Any]]:
-    statements: list[dict[str, Any]] = ROLE_RESOURCES[resource]["Properties"]["PolicyDocument"]["Statement"]
-    return statements
+def _get_policy_statements(resource: str, role: str = "role") -> list[dict[str, Any]]:
+    return list(RESOURCES_BY_ROLE[role][resource]["Properties"]["PolicyDocument"]["Statement"])
 
 
-def _get_allowed_actions(*policies: str) -> set[str]:
+def _get_allowed_actions(*policies: str, role: str = "role") -> set[str]:
     return {
         action
         for policy in policies
-        for statement in _get_policy_statements(policy)
+        for statement in _get_policy_statements(policy, role)
         if statement["Effect"] == "Allow"
         for action in as_list(statement["Action"])
     }
@@ -224,7 +227,7 @@ def test_role_can_delete_what_earlier_releases_have_created(archive: Path) -> No
     )
 
 
-def _is_allowed(action: str, resource: str, *, created_by_stack: bool) -> bool:
+def _is_allowed(action: str, resource: str, *, created_by_stack: bool, role: str = "role") -> bool:
     return any(
         action in as_list(statement["Action"])
         and any(
@@ -232,7 +235,7 @@ def _is_allowed(action: str, resource: str, *, created_by_stack: bool) -> bool:
         )
         and (created_by_stack or "Null" not in statement.get("Condition", {}))
         for name in ("Cluster", "Functions")
-        for statement in _get_policy_statements(name)
+        for statement in _get_policy_statements(name, role)
         if statement["Effect"] == "Allow"
     )
 
@@ -243,33 +246,41 @@ def _unwrap_sub(value: str | dict[str, str]) -> str:
 
 
 @pytest.mark.parametrize("action", ["Put", "Get", "Update", "Delete"])
-def test_role_sets_retries_of_function_by_its_qualified_arn(action: str) -> None:
+@for_both_roles
+def test_role_sets_retries_of_function_by_its_qualified_arn(action: str, role: str) -> None:
     """Lambda requires the qualified ARN, and SAM sets the qualifier $LATEST."""
-    function = "arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:etcd-etcd-resize"
+    function = "arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:${Prefix}-etcd-resize"
     for arn in (function, f"{function}:$LATEST"):
-        assert _is_allowed(f"lambda:{action}FunctionEventInvokeConfig", arn, created_by_stack=True)
+        assert _is_allowed(f"lambda:{action}FunctionEventInvokeConfig", arn, created_by_stack=True, role=role)
 
 
 @pytest.mark.parametrize("action", ["AuthorizeSecurityGroupIngress", "RevokeSecurityGroupIngress"])
-def test_role_deletes_the_rule_that_join_has_added_to_a_security_group_of_the_user(action: str) -> None:
+@for_both_roles
+def test_role_deletes_the_rule_that_join_has_added_to_a_security_group_of_the_user(
+    action: str, role: str
+) -> None:
     group = "arn:aws:ec2:eu-west-1:123456789012:security-group/sg-0123456789abcdef0"
-    assert _is_allowed(f"ec2:{action}", group, created_by_stack=False)
+    assert _is_allowed(f"ec2:{action}", group, created_by_stack=False, role=role)
 
 
-def test_role_can_validate_aws_specific_parameter_types() -> None:
+@for_both_roles
+def test_role_can_validate_aws_specific_parameter_types(role: str) -> None:
     """Otherwise, the first deployment ends with "User doesn't have permission to call ec2:DescribeImages"."""
     assert {
         "ec2:DescribeImages",
         "ec2:DescribeSecurityGroups",
         "ec2:DescribeSubnets",
         "ec2:DescribeVpcs",
-    } <= _get_allowed_actions("Cluster")
+    } <= _get_allowed_actions("Cluster", role=role)
 
 
-def test_role_can_read_each_property_of_a_function() -> None:
+@for_both_roles
+def test_role_can_read_each_property_of_a_function(role: str) -> None:
     """CloudFormation reads them all, also those that no template sets."""
     reading = service_role.get_resource_schema("AWS::Lambda::Function")["handlers"]["read"]["permissions"]
-    assert {action for action in reading if action.startswith("lambda:")} <= _get_allowed_actions("Functions")
+    assert {action for action in reading if action.startswith("lambda:")} <= _get_allowed_actions(
+        "Functions", role=role
+    )
 
 
 MAX_LOGICAL_ID_LENGTH = 24
@@ -291,15 +302,19 @@ def test_logical_ids_that_the_role_matches_are_not_truncated_in_generated_names(
     assert max(map(len, names)) <= MAX_LOGICAL_ID_LENGTH
 
 
-def test_role_can_encrypt_volumes_with_a_key_of_the_user() -> None:
+@for_both_roles
+def test_role_can_encrypt_volumes_with_a_key_of_the_user(role: str) -> None:
     """https://docs.aws.amazon.com/ebs/latest/userguide/ebs-encryption-requirements.html."""
     needed = ("CreateGrant", "Decrypt", "DescribeKey", "GenerateDataKeyWithoutPlaintext")
-    assert {"kms:ReEncrypt*", *(f"kms:{action}" for action in needed)} <= _get_allowed_actions("Cluster")
+    assert {"kms:ReEncrypt*", *(f"kms:{action}" for action in needed)} <= _get_allowed_actions(
+        "Cluster", role=role
+    )
 
 
-def test_role_can_describe_all_alarms() -> None:
+@for_both_roles
+def test_role_can_describe_all_alarms(role: str) -> None:
     """AWS denied a policy that was limited to the alarm names, with "DescribeAlarms on resource: null"."""
-    assert _is_allowed("cloudwatch:DescribeAlarms", "*", created_by_stack=False)
+    assert _is_allowed("cloudwatch:DescribeAlarms", "*", created_by_stack=False, role=role)
 
 
 def test_only_resources_that_cloudformation_tags_are_protected_by_its_tag() -> None:
@@ -329,11 +344,12 @@ def test_role_cannot_escalate_its_privileges() -> None:
             assert all("*-" in resource["Fn::Sub"] for resource in statement["Resource"]), (
                 "neither this role nor its boundary"
             )
-    passing = ROLE_RESOURCES["Role"]["Properties"]["Policies"][0]["PolicyDocument"]["Statement"]
+    passing = RESOURCES_BY_ROLE["role"]["Role"]["Properties"]["Policies"][0]["PolicyDocument"]["Statement"]
     assert all("iam:PassedToService" in json.dumps(statement) for statement in passing)
 
 
-def test_role_cannot_delete_the_bucket_with_the_snapshots() -> None:
+@for_both_roles
+def test_role_cannot_delete_the_bucket_with_the_snapshots(role: str) -> None:
     assert not {"s3:DeleteBucket", "s3:DeleteObject", "s3:DeleteBucketPolicy"} & _get_allowed_actions(
-        "Cluster", "Functions"
+        "Cluster", "Functions", role=role
     )
