@@ -39,13 +39,18 @@ def explain_cancelled_update(account: Account, stack: Stack, failures: list[Stac
     cancelled_at = failures[-1].at
     with denials.skip_on_error("read the log of the cancelled update"):
         operations = iter_operation_start_times_and_failures(account.client("cloudformation"), stack.id)
-        started_at = next((start for start, _ in operations if start <= cancelled_at), cancelled_at)
+        # The function keeps running for a moment after the cancellation, so only the next operation ends the search.
+        started_at, ended_at = cancelled_at.timestamp(), float("inf")
+        for start, _ in operations:
+            if start <= cancelled_at:
+                started_at = start.timestamp()
+                break
+            ended_at = start.timestamp()
         events = fetch_log_events(
-            account, stack, "resize", started_at.timestamp(), filterPattern=f'"{DIAGNOSIS_LOG_PREFIX}"'
+            account, stack, "resize", started_at, filterPattern=f'"{DIAGNOSIS_LOG_PREFIX}"'
         )
-        if earlier := [event for event in events if event["timestamp"] / 1000 <= cancelled_at.timestamp()]:
-            diagnosis = earlier[-1]["message"].partition(DIAGNOSIS_LOG_PREFIX)[2].strip()
-            return f"Before that, the update had reported that {diagnosis}"
+        if messages := [event["message"] for event in events if event["timestamp"] / 1000 < ended_at]:
+            return f"The update had reported that {messages[-1].partition(DIAGNOSIS_LOG_PREFIX)[2].strip()}"
     return ""
 
 

@@ -108,6 +108,7 @@ def _parse_evidence(details: str) -> InstanceStatus:
         stalled_peers=None if stalled_peers is None else tuple(stalled_peers.split()),
         inbound_peer_connections=_find_integer(details, "inbound-peer-connections"),
         lossy_peers=tuple((_find_value(details, "lossy-peers") or "").split()),
+        logged_slow_syncs=_find_integer(details, "logged-slow-syncs"),
         open_files=_find_integer(details, "open-files"),
         max_open_files=_find_integer(details, "max-open-files"),
         port_conflict=_find_value(details, "port-conflict"),

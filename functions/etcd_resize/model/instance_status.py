@@ -108,6 +108,8 @@ class InstanceStatus:
     root_disk_free_inodes: int | None = None
     memory_kills: int | None = None
     """How often the kernel has killed etcd for lack of memory in the last hour."""
+    logged_slow_syncs: int | None = None
+    """How many syncs of more than a second the last lines of etcd's log report."""
     restarts: int | None = None
     """How often systemd has restarted etcd since the boot, or since the last explicit start."""
     unit_state: str | None = None

@@ -135,17 +135,18 @@ def test_cancelled_update_is_explained_with_its_last_diagnosis_if_the_log_is_rea
 ) -> None:
     events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     events += [(25, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
+    events += [(30, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     client = FakeCloudFormation(root=events)
     failures, account = find_last_failures(client, ROOT_STACK_ID), Mock(client=lambda _: client)
     started_at = failures[0].at.timestamp() - 300
     log = [
         {"timestamp": (started_at + seconds) * 1000, "message": f"[INFO]\t{DIAGNOSIS_LOG_PREFIX}{text}\n"}
-        for seconds, text in ((60, "its volume is slow"), (120, "its disk is full"), (900, "a later update"))
+        for seconds, text in ((60, "its volume is slow"), (302, "its disk is full"), (900, "a later update"))
     ]
     fetch = Mock(side_effect=[log, ClientError({"Error": {"Code": "AccessDenied"}}, "FilterLogEvents")])
     monkeypatch.setattr(failure_report, "fetch_log_events", fetch)
     texts = [explain_cancelled_update(account, Mock(id=ROOT_STACK_ID), failures) for _ in range(2)]
-    assert texts == ["Before that, the update had reported that its disk is full", ""]
+    assert texts == ["The update had reported that its disk is full", ""]
     assert fetch.call_args.args[3] == started_at
 
 

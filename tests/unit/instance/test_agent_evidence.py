@@ -99,6 +99,11 @@ def test_status_has_the_disk_s_figures_and_counts_each_memory_kill_once(instance
     assert status.disk_total_bytes == status.root_disk_total_bytes == shutil.disk_usage(instance.data).total
 
 
+def test_slow_syncs_in_the_log_are_counted(instance: FakeInstance) -> None:
+    instance.set_log("\n".join([format_log_line("warn", "slow fdatasync", took="2s")] * 3))
+    assert fetch_status().logged_slow_syncs == 3
+
+
 def test_figures_are_unknown_if_their_source_fails(instance: FakeInstance) -> None:
     instance.mark_installed()
     for program in ("journalctl", "systemctl"):

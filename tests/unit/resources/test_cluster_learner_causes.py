@@ -63,6 +63,7 @@ def run_status(world: MonitoredStack) -> str:
         ({"memory_kills": 2}, "the kernel has killed etcd 2 times", "InstanceType"),
         ({"fatal_error": "fatal error: runtime: out of memory"}, "too little memory", "InstanceType"),
         ({"disk_free_bytes": 0}, "its disk is full", "VolumeSize"),
+        ({"logged_slow_syncs": 3}, "its volume is slow", "InstanceType"),
         ({"cpu": CpuSample(90, 300)}, "too little CPU time", "InstanceType"),
         ({"inbound_peer_connections": 0}, "no connection reaches its port 2380", "security group"),
         ({"stalled_peers": (LEADER_ADDRESS,)}, "between it and the leader is broken", "port 2380"),

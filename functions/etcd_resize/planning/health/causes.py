@@ -121,6 +121,8 @@ def explain_failed_start(name: str, status: InstanceStatus) -> Problem:
     message = status.last_message if status.fatal_error is None or status.fatal_error else ""
     if message and NOT_ADDED_ERROR not in message:
         return Problem("crash", message, CHECK_OPTIONS_REMEDY)
+    if cause := _find_slow_volume(member):
+        return _advise_parameter(cause)
     text = f"{_UNKNOWN_CAUSE}, because it has logged no error since it was added"
     return Problem(
         "unknown", text, f"try again, and run this while the member joins: {_format_log_command(member)}"
@@ -137,13 +139,12 @@ def explain_learner(learner: MemberEvidence, members: Sequence[MemberEvidence]) 
     leader = next((member for member in members if member.member_id == leader_id), MemberEvidence(""))
     # The leader is also unknown if all voters belong to an existing cluster.
     are_voters_down = not leader_id and any(member.health and not member.is_learner for member in members)
-    slow_fsyncs = learner.recent_slow_fsyncs or 0
     cause = (
         _find_cause_on_instance(learner)
         or _find_lack_of_room_for_database(learner, leader)
         or (None if are_voters_down else _find_network_problem(learner, leader, leader_id))
-        or (_describe_slow_volume(slow_fsyncs) if slow_fsyncs >= SLOW_FSYNCS_FOR_WARNING else None)
         or _find_starvation(learner)
+        or _find_slow_volume(learner)
     )
     return cause and _advise_parameter(cause)
 
@@ -173,6 +174,17 @@ def _find_lack_of_room_for_database(learner: MemberEvidence, leader: MemberEvide
     ):
         free = f"{status.disk_free_bytes // MIB:,} MiB free"
         return Problem("disk", f"its disk has too little room for the database ({free})")
+    return None
+
+
+def _find_slow_volume(learner: MemberEvidence) -> Problem | None:
+    """Return the problem of a learner's slow volume, or None. Until it serves its metrics, only its log shows that."""
+    if (slow_fsyncs := learner.recent_slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING:
+        return _describe_slow_volume(slow_fsyncs)
+    if (logged := learner.status.logged_slow_syncs or 0) > 1:
+        return Problem(
+            "slow-fsync", f"its volume is slow (etcd has logged {logged} syncs of more than a second)"
+        )
     return None
 
 

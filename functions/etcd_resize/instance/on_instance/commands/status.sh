@@ -153,14 +153,17 @@ find_last_critical_message() {
     esac
 }
 
-# Print etcd's last message and its fatal error, and who has its port if that was the error.
+# Print etcd's slow syncs, its last message and its fatal error, and who has its port if that was the error.
 print_log_evidence() {
-    local lines="$STABLE_LOG_LINES" critical='' evidence last_message fatal_error
+    local lines="$STABLE_LOG_LINES" critical='' log evidence last_message fatal_error
     if ! has_run_for "$STABLE_UPTIME_SECONDS"; then
         lines=$UNSTABLE_LOG_LINES
         critical=$(find_last_critical_message)
     fi
-    evidence=$(read_etcd_log "$lines" | CRITICAL_MESSAGE=$critical awk -f ./lib/find_error.awk)
+    log=$(read_etcd_log "$lines")
+    evidence=$(printf '%s\n' "$log" | CRITICAL_MESSAGE=$critical awk -f ./lib/find_error.awk)
+    # An etcd that is still joining serves no metrics, but it logs each sync that takes more than a second.
+    echo "logged-slow-syncs $(printf '%s\n' "$log" | grep -c 'slow fdatasync')"
     last_message=${evidence%%"$NEWLINE"*} fatal_error=${evidence#*"$NEWLINE"}
     if [ ! -e "$JOIN_FILE" ] && [ -s "$RESTORE_MESSAGE_FILE" ]; then
         last_message="etcd: $(cat "$RESTORE_MESSAGE_FILE")"
