@@ -234,8 +234,9 @@ def _run_command_and_report_errors(
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
-            if needs_stack and (note := selection.describe_other_targets(arguments, name, account.region)):
-                print(note, file=sys.stderr)
+            if needs_stack:
+                for note in selection.list_notes(arguments, name, account.region):
+                    print(note, file=sys.stderr)
         if arguments.command in RECORDED_COMMANDS:
             record_run = partial(command_history.record_command_run, account, name, command_line)
         record_run("")

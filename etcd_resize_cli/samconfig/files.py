@@ -48,7 +48,7 @@ class Environment:
 
     def parse_overrides(self) -> dict[str, str]:
         """Return the stack parameters that the environment sets."""
-        return self.parse_setting(OVERRIDES_KEY, values.parse_overrides)
+        return self.parse_setting(OVERRIDES_KEY, resolve_overrides)
 
     def parse_setting(self, key: str, parse: Callable[[object], Value]) -> Value:
         """Parse a setting, which is None if it is absent. Raise CommandError if ``parse`` rejects it."""
@@ -81,27 +81,55 @@ def find_default_file() -> Path | None:
 
 def read_environments(file: Path) -> dict[str, Environment]:
     """Return the environments of a samconfig file by name. Raise CommandError if the file cannot be read."""
-    if file.suffix not in SUFFIXES:
-        raise CommandError(f"cannot read {file}: its name must end with one of {', '.join(SUFFIXES)}")
     try:
-        text = _decode_text(file.read_bytes())
-        document = tomllib.loads(text) if file.suffix == ".toml" else yaml.load(text, _TextLoader)  # noqa: S506 - a SafeLoader
+        text, document = _read_document(file)
         indentation = re.search(rf"^ *(?={OVERRIDES_KEY})", text, re.MULTILINE)
         return {
-            name: Environment(
+            str(name): Environment(
                 file,
-                name,
+                str(name),
                 {section: _get_mapping(document, name, section, "parameters") for section in SECTIONS},
                 indentation[0] if indentation else "",
             )
             for name, content in _get_mapping(document).items()
             if isinstance(content, Mapping)
         }
+    except ValueError as error:
+        raise CommandError(f"cannot read {file}: {error}") from error
+
+
+def resolve_overrides(setting: object, parents: tuple[Path, ...] = ()) -> dict[str, str]:
+    """Return the stack parameters in the value of ``parameter_overrides``, and in the files that it includes.
+
+    ``parents`` holds the included files that have led to this value. As in sam, a path is relative to the last of
+    them, or else to the current folder. Raise ValueError for a value or a file that cannot be used.
+    """
+
+    def include_file(path: str) -> dict[str, str]:
+        file = Path(os.path.realpath(parents[-1].parent / path if parents else path))
+        if file in parents:
+            raise ValueError(f"{file} includes itself")
+        try:
+            return resolve_overrides(_read_document(file)[1], (*parents, file))
+        except ValueError as error:
+            raise ValueError(f"{file}: {error}") from error
+
+    return values.parse_overrides(setting, include_file)
+
+
+def _read_document(file: Path) -> tuple[str, object]:
+    """Return the text of a TOML or YAML file, and its parsed content. Raise ValueError if it cannot be read."""
+    if file.suffix not in SUFFIXES:
+        raise ValueError(f"its name must end with one of {', '.join(SUFFIXES)}")
+    try:
+        text = _decode_text(file.read_bytes())
+        if file.suffix == ".toml":
+            return text, tomllib.loads(text, parse_float=values.UnquotedScalar)
+        return text, yaml.load(text, _TextLoader)  # noqa: S506 - a SafeLoader
     except OSError as error:
-        raise CommandError(f"cannot read {file}: {error.strerror}") from error
-    except (ValueError, RecursionError, yaml.YAMLError) as error:
-        cause = " ".join(str(error).replace('in "<unicode string>",', "at").split())
-        raise CommandError(f"cannot read {file}: {cause}") from error
+        raise ValueError(error.strerror) from error
+    except (RecursionError, yaml.YAMLError) as error:
+        raise ValueError(" ".join(str(error).replace('in "<unicode string>",', "at").split())) from error
 
 
 def _decode_text(content: bytes) -> str:
@@ -125,7 +153,7 @@ def _get_mapping(document: object, *path: str) -> Mapping[str, Any]:
 def _parse_text(setting: object) -> str:
     if not isinstance(setting, str | None):
         raise ValueError("it must be one string, in quotes")  # noqa: TRY004 - it is input
-    return setting or ""
+    return str(setting or "")
 
 
 class _TextLoader(yaml.SafeLoader):
@@ -141,5 +169,11 @@ class _TextLoader(yaml.SafeLoader):
         return node
 
 
-for _type_name in ("bool", "int", "float", "timestamp"):
-    _TextLoader.add_constructor(f"tag:yaml.org,2002:{_type_name}", lambda _, node: str(node.value))
+def _construct_text(loader: yaml.SafeLoader, node: Any) -> str:
+    """Return a scalar as it is written, and mark it if it has no quotes."""
+    text = str(loader.construct_scalar(node))
+    return text if node.style else values.UnquotedScalar(text)
+
+
+for _type_name in ("bool", "int", "float", "str", "timestamp"):
+    _TextLoader.add_constructor(f"tag:yaml.org,2002:{_type_name}", _construct_text)

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import (
     DEFAULT_ENVIRONMENT,
     Environment,
@@ -92,6 +95,12 @@ def find_environments_of_stack(arguments: Namespace, stack: str, region: str) ->
     return [entry for entry in candidates if entry.get_text("profile") in {"", profile}] or candidates
 
 
+def list_notes(arguments: Namespace, stack: str, region: str) -> list[str]:
+    """Return what the user should know about the samconfig file before the command acts on this stack."""
+    other_targets = describe_other_targets(arguments, stack, region)
+    return [*filter(None, [other_targets]), *_describe_disabled_rollbacks(arguments, stack, region)]
+
+
 def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str:
     """Return a note if the user may expect the command to act on another stack, or else an empty string.
 
@@ -119,6 +128,21 @@ def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str
         f"Note: this command acts on the stack {stack} in {region}."
         f" {others[0].file} names other stacks: {choices}."
     )
+
+
+def _describe_disabled_rollbacks(arguments: Namespace, stack: str, region: str) -> Iterator[str]:
+    """Yield a warning for each setting with which ``sam deploy`` would not roll back a failed update of this stack."""
+    with suppress(CommandError):  # The note about other targets reports a broken file.
+        for environment in find_environments_of_stack(arguments, stack, region):
+            for key, is_disabled in (
+                ("disable_rollback", environment.parse_setting("disable_rollback", values.parse_flag)),
+                ("on_failure", environment.parse_setting("on_failure", str) == "DO_NOTHING"),
+            ):
+                if is_disabled:
+                    yield (
+                        f"Warning: {environment.describe_location(key)} disables the rollback, so a failed sam deploy"
+                        " would leave the cluster half changed. Remove that setting."
+                    )
 
 
 def _read_default_file() -> list[Environment]:

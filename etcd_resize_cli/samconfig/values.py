@@ -7,23 +7,56 @@ value that they accept means the same to sam.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 
-_OVERRIDE_PATTERN = re.compile(
-    r"""\s*[ ](?P<name>[A-Za-z0-9]+)=
-    (?P<value>"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?P<unquoted>(?:\\.|[^ "\\])+))""",
-    re.VERBOSE,
-)
+FILE_SCHEME = "file://"
+INCLUDE_KEY = "$include"
+_NAME = r"""(?P<name>[A-Za-z0-9]+|"[A-Za-z0-9]+"|'[A-Za-z0-9]+')"""
+_VALUE = r"""(?P<value>"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?P<unquoted>(?:\\.|[^ "\\])+))"""
+_SHORT_FORM_PATTERN = re.compile(rf"\s* {_NAME}={_VALUE}")
 """One ``Name=Value``. Only a space separates it from the previous one, and a line break does not."""
-_LONG_FORM_PATTERN = re.compile(r"ParameterKey=\S+,ParameterValue=")
-_TAG_PATTERN = re.compile(r"""([^\s="'\\]+)=("[^="'\\\t\r\n]*"|[^\s="'\\]*)(?: +|\Z)""")
+_LONG_FORM_PATTERN = re.compile(rf"\s+ParameterKey={_NAME},ParameterValue={_VALUE}")
+_LONG_FORM_START_PATTERN = re.compile(r"ParameterKey=(\S+?),ParameterValue=")
+_NUMBER_OR_TIME_PATTERN = re.compile(
+    r"[-+]?(?:[\d_]*\.?[\d_]*(?:e[-+]?\d+)?|0[box][\da-f_]+|\.?inf|\.?nan)|\d{4}-\d\d?-\d\d?[t\s].*",
+    re.IGNORECASE,
+)
+"""The unquoted values that sam's parsers may convert, and then format in another way."""
+_QUOTED = "\"[^\"]*\"|'[^']*'"
+_TAG_PATTERN = re.compile(rf"""({_QUOTED}|[^\s="']+)=({_QUOTED}|[^\s="']*)(?: +|\Z)""")
 """One of several tags in a string."""
 
 
-def parse_overrides(setting: object) -> dict[str, str]:
-    """Return the stack parameters in the value of ``parameter_overrides``. A later value replaces an earlier one."""
-    return {name: value for text in _list_strings(setting) for name, value in _parse_override_string(text)}
+class UnquotedScalar(str):
+    """A value as it is written in a file without quotes, where sam may take it for a number or a boolean."""
+
+    __slots__ = ()
+
+
+def parse_overrides(setting: object, include_file: Callable[[str], Mapping[str, str]]) -> dict[str, str]:
+    """Return the stack parameters in the value of ``parameter_overrides``. A later value replaces an earlier one.
+
+    ``include_file`` returns the parameters of the file whose path follows ``file://``.
+    """
+    parameters: dict[str, str] = {}
+    for item in _list_items(setting):
+        if isinstance(item, Mapping):
+            for name, value in item.items():
+                if name != INCLUDE_KEY:
+                    parameters[str(name)] = _format_mapping_value(name, value)
+                elif isinstance(value, str | list):
+                    parameters |= parse_overrides(value, include_file)
+                else:
+                    raise ValueError(
+                        f"{INCLUDE_KEY} must be a string like {FILE_SCHEME}a.yaml, or a list of them"
+                    )
+        elif (text := _require_string(item)).startswith(FILE_SCHEME):
+            parameters |= include_file(text.removeprefix(FILE_SCHEME))
+        else:
+            parameters.update(_split_overrides(text))
+    # Like sam, this removes another pair of quotes for each level of inclusion.
+    return {_unquote(name): _unquote(value) for name, value in parameters.items()}
 
 
 def format_overrides(parameters: Mapping[str, str]) -> list[str]:
@@ -41,10 +74,13 @@ def parse_tags(setting: object) -> dict[str, str]:
         if text.count("=") == 1:
             name, _, value = text.partition("=")
             tags[_unquote(name)] = _unquote(value)
-        elif text and not _TAG_PATTERN.sub("", text):
-            tags |= {name: _unquote(value) for name, value in _TAG_PATTERN.findall(text)}
-        else:
+            continue
+        written = {_unquote(name): _unquote(value) for name, value in _TAG_PATTERN.findall(text)}
+        if not text or _TAG_PATTERN.sub("", text) or "\\" in text:
             raise ValueError(f"{text!r} is ambiguous: write a list in which each item has exactly one =")
+        if written != {_unquote(name): _unquote(value) for name, value in _split_tags_like_sam(text)}:
+            raise ValueError(f"sam would misread {text!r}: write a list in which each item has exactly one =")
+        tags |= written
     return tags
 
 
@@ -53,38 +89,88 @@ def parse_words(setting: object) -> list[str]:
     return " ".join(_list_strings(setting)).split()
 
 
+def parse_flag(setting: object) -> bool:
+    """Return whether sam takes the value of a setting like ``disable_rollback`` for true."""
+    return str(setting).strip().lower() in {"1", "on", "t", "true", "y", "yes"}
+
+
 def _list_strings(setting: object) -> list[str]:
-    """Return the strings in a setting that is absent, a string, or a list. YAML's aliases can nest the lists."""
+    return [*map(_require_string, _list_items(setting))]
+
+
+def _list_items(setting: object) -> list[object]:
+    """Return the items of a setting that is absent, one item, or a list. YAML's aliases can nest the lists."""
     return [] if setting == "" else [*_flatten(setting)]
 
 
-def _flatten(setting: object) -> Iterator[str]:
-    if isinstance(setting, str):
-        yield setting
-    elif isinstance(setting, list):
+def _flatten(setting: object) -> Iterator[object]:
+    if isinstance(setting, list):
         for item in setting:
             yield from _flatten(item)
     elif setting is not None:
-        found = "a mapping" if isinstance(setting, Mapping) else repr(setting)
-        raise ValueError(f'{found} is not supported: write a list of strings, like ["Name=Value"]')
+        yield setting
 
 
-def _parse_override_string(text: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and the value of each parameter in a string like ``A=1 B="two words"``."""
-    if text.startswith("file://"):
-        raise ValueError(f"{text} is not supported: list the parameters here, as Name=Value")
-    if _LONG_FORM_PATTERN.search(text):
-        raise ValueError("the form ParameterKey=…,ParameterValue=… is not supported: write Name=Value")
+def _require_string(item: object) -> str:
+    if isinstance(item, str):
+        return item
+    description = "a mapping" if isinstance(item, Mapping) else repr(item)
+    raise ValueError(f'{description} is not supported: write a list of strings, like ["Name=Value"]')
+
+
+def _format_mapping_value(name: object, value: object) -> str:
+    """Return the text that sam makes of a parameter's value in a mapping. It joins a list with commas."""
+    if isinstance(value, list):
+        return ",".join(_format_scalar(name, item).strip() for item in value if item not in (None, ""))
+    return "" if value is None else _format_scalar(name, value)
+
+
+def _format_scalar(name: object, value: object) -> str:
+    """Return the text that sam makes of a single value. Raise ValueError if sam would change a number's notation."""
+    if not isinstance(value, str | int):
+        raise ValueError(f"the value of {name} must be a string, a number, or a list of them")  # noqa: TRY004 - it is input
+    if not isinstance(value, UnquotedScalar):
+        return str(value)
+    if value in {"true", "True", "TRUE", "false", "False", "FALSE"}:
+        return value.capitalize()
+    if _NUMBER_OR_TIME_PATTERN.fullmatch(value) and not _is_canonical_number(value):
+        raise ValueError(f"sam would not keep {value} as it is written: put the value of {name} in quotes")
+    return str(value)
+
+
+def _is_canonical_number(text: str) -> bool:
+    """Return whether a number survives the conversion from text and back, which ``3.10`` and ``012`` do not."""
+    try:
+        return str(float(text) if "." in text else int(text)) == text
+    except ValueError:
+        return False
+
+
+def _split_overrides(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the value of each parameter in a string like ``A=1 B="two words"``, with their quotes.
+
+    If the string has the form ``ParameterKey=A,ParameterValue=1`` anywhere, sam reads only that form.
+    """
+    is_long_form = bool(_LONG_FORM_START_PATTERN.search(text))
     rest, name = f" {text.strip()}", ""
-    while match := _OVERRIDE_PATTERN.match(rest):
+    while match := (_LONG_FORM_PATTERN if is_long_form else _SHORT_FORM_PATTERN).match(rest):
         rest, name = rest[match.end() :], match["name"]
         if re.search(r"[\t\r\n]", match["unquoted"] or ""):
             raise ValueError(
                 f"sam would take the line break or tab after {name} for a part of its value: write a list"
             )
-        yield name, _unquote(match["value"])
-    if empty := re.match(r"\s+(\w+)=(?:\s|$)", rest):
+        if _LONG_FORM_START_PATTERN.search(match["unquoted"] or ""):
+            raise ValueError(
+                f"sam would take the next parameter for a part of {name}: separate them with a space"
+            )
+        yield name, match["value"]
+    if empty := re.match(r"\s+((?:ParameterKey=\w+,)?\w+)=(?:\s|$)", rest):
         raise ValueError(f'sam would ignore {empty[1]}=, which has no value: write {empty[1]}=""')
+    if rest and is_long_form:
+        raise ValueError(
+            f"sam would not read {rest.strip()!r} as it is written: give each parameter of this string the form"
+            " ParameterKey=Name,ParameterValue=Value, and put a value with spaces in quotes"
+        )
     if rest and name:
         raise ValueError(
             f"sam would ignore {rest.strip()!r} after {name}: separate parameters with a space, and put a value with"
@@ -92,6 +178,29 @@ def _parse_override_string(text: str) -> Iterator[tuple[str, str]]:
         )
     if rest:
         raise ValueError(f"{text!r} does not have the form Name=Value")
+
+
+def _split_tags_like_sam(text: str) -> list[tuple[str, str]]:
+    """Return the names and values that sam finds in a string with several tags and no backslash, with their quotes.
+
+    sam tries three methods in turn. The second one loses the spaces in a name, and mistakes the first and the last
+    quote of the string for a pair.
+    """
+    if pairs := _split_pairs(text.split(" ")):
+        return pairs
+    masked_text, originals = _unquote(text), dict[str, str]()
+    for quoted in re.findall(_QUOTED, masked_text):
+        masked = quoted.replace(" ", "_")
+        originals.setdefault(masked, quoted)
+        masked_text = masked_text.replace(quoted, masked)
+    if pairs := _split_pairs(masked_text.split()):
+        return [(name, originals.get(value, value)) for name, value in pairs]
+    return re.findall(rf'({_QUOTED}|[^ "]+)=({_QUOTED}|[^ "]+)', text)
+
+
+def _split_pairs(words: list[str]) -> list[tuple[str, str]]:
+    """Split each word at its equals sign. Return an empty list unless each word has exactly one."""
+    return [word.partition("=")[::2] for word in words] if all(word.count("=") == 1 for word in words) else []
 
 
 def _unquote(value: str) -> str:
@@ -107,6 +216,6 @@ def _format_override(name: str, value: str) -> str:
     escaped = value.replace('"', '\\"')
     for item in (f"{name}={value}", f'{name}="{escaped}"'):
         with suppress(ValueError):
-            if parse_overrides(item) == {name: value}:
+            if [(key, _unquote(text)) for key, text in _split_overrides(item)] == [(name, value)]:
                 return item
     return ""

@@ -8,7 +8,7 @@ import dataclasses
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.samconfig import values
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, resolve_overrides
 from etcd_resize_cli.samconfig.selection import read_chosen_environment
 from etcd_resize_cli.subcommands.options import (
     add_parameter_arguments,
@@ -46,7 +46,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
 def _parse_declared_overrides(setting: object) -> dict[str, str]:
     """Parse ``parameter_overrides``, and reject a misspelled name, which sam would ignore."""
-    overrides, declared = values.parse_overrides(setting), release_template.get_parameter_types()
+    overrides, declared = resolve_overrides(setting), release_template.get_parameter_types()
     if unknown := [name for name in overrides if name not in declared]:
         raise ValueError("; ".join(parameters.describe_unknown_name(name, declared) for name in unknown))
     return overrides

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Mapping
+import re
+from argparse import Namespace
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ import pytest
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import Environment, find_default_file, read_environments
+from etcd_resize_cli.samconfig.selection import list_notes
 from tests.support.checkout.sam_settings import read_with_sam
 
 TOML = r"""version = 0.1
@@ -71,8 +74,52 @@ prod:
         - ClusterSize=5 # a comment
         -
 """
+INCLUDED_FILES = {
+    "shared/base.yaml": "$include: [file://network.toml, file://empty.yml]\nClusterSize: 3\nQuoted: '\"a\"'\n",
+    "shared/network.toml": 'SubnetIds = ["subnet-1", " subnet-2", "", 3]\nVolumeSize = 2_0\nA = 3.6\nB = true\n',
+    "shared/empty.yml": "",
+    "list.yml": "- file://shared/base.yaml\n- ClusterSize=5 Tls=off\n- VolumeSize:\n",
+}
+"""The files that ``FORMS`` includes. Their folder is the current one, and not that of the samconfig file."""
+FORMS = {
+    ".toml": (
+        "parameter_overrides = \"ParameterKey=A,ParameterValue=1,2 ParameterKey=B,ParameterValue='x y'\"",
+        r'parameter_overrides = ["ParameterKey=\"A\",ParameterValue=a\\ b", "\"B\"=2"]',
+        'parameter_overrides = "file://list.yml"',
+        'parameter_overrides = ["ClusterSize=1", "file://shared/base.yaml", {Tls = "on"}]',
+        'parameter_overrides = {ClusterSize = 5, SubnetIds = ["a", "b"], EtcdOptions = "a=1 b=2", A = false}',
+        '[default.deploy.parameters.parameter_overrides]\n"$include" = "file://list.yml"\nTls = "on"',
+        """tags = '"Cost Center"="data 42" "team"="db"'""",
+        """tags = '"team"="db" "stage"="prod"'""",
+        """tags = ['"Cost Center"="data 42"', "a='b c' d=e", 'query="a=b"']""",
+    ),
+    ".yaml": (
+        "      parameter_overrides: {ClusterSize: 5, Tls: off, A: true, B: '3.10', C: 3.6.17, D: 3.6, E: ~}",
+        "      parameter_overrides: [{SubnetIds: [a, 1, null]}, {$include: 'file://list.yml'}, A=2026-01-01]",
+        "      parameter_overrides: {A: 2026-01-01, B: 10.0.0.0/16, C: 1h, D: -1, E: '012', F: 1:30}",
+    ),
+}
+"""One example of each form that sam documents, by the suffix of the file."""
+SCALARS = (
+    "0",
+    "012",
+    "09",
+    "0o7",
+    "0x1F",
+    "1_000",
+    "+1",
+    "1e3",
+    "1.",
+    ".5",
+    "3.10",
+    "3.5",
+    ".inf",
+    "FALSE",
+    "no",
+)
 FRAGMENTS = ("A=", " B=", " C=", "1", "a,b", " ", '"', "'", "\\", "#", "=", "\n", "ü", '"x y"', "'x y'", '""')
 """The pieces from which the generated settings are made."""
+TAG_WORDS = ("a", "b_c", '"d"', '"b c"', '"b_c"', "'e f'", '"g=h"', '"it\'s"', '""')
 
 
 def read_settings(environment: Environment) -> dict[str, Any]:
@@ -110,24 +157,49 @@ def generate_text(generator: random.Random) -> str:
     return "".join(generator.choices(FRAGMENTS, k=generator.randint(0, 5)))
 
 
+def generate_lines(generator: random.Random) -> Iterator[tuple[str, str]]:
+    """Yield settings that may be invalid, each with the suffix of its file."""
+    for scalar in SCALARS:
+        yield ".yaml", f"      parameter_overrides: {{A: {scalar}}}"
+    for _ in range(300):
+        for key in ("parameter_overrides", "tags"):
+            text = f"A={generate_text(generator)}"
+            yield ".toml", f"{key} = {json.dumps(generator.choice([text, [text, 'D=4']]))}"
+    for _ in range(150):
+        long_form = re.sub("([ABC])=", r"ParameterKey=\1,ParameterValue=", f"A={generate_text(generator)}")
+        tags = " ".join("=".join(generator.choices(TAG_WORDS, k=2)) for _ in range(generator.randint(2, 3)))
+        yield ".toml", f"parameter_overrides = {json.dumps(long_form)}"
+        yield ".toml", f"parameter_overrides = {{A = {json.dumps(generate_text(generator))}}}"
+        yield ".toml", f"tags = {json.dumps(tags)}"
+
+
 @pytest.mark.integration
-def test_sam_reads_the_same_from_each_file_that_we_accept(tmp_path: Path) -> None:
+def test_sam_reads_the_same_from_each_file_that_we_accept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name, text in INCLUDED_FILES.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text, encoding="utf-8")
     environments: list[Environment] = []
     for name, text in (("a.toml", TOML), ("crlf.toml", TOML.replace("\n", "\r\n")), ("a.yaml", YAML)):
         (tmp_path / name).write_bytes(text.encode())
         environments += read_environments(tmp_path / name).values()
     assert len(environments) == 8
+    for suffix, lines in FORMS.items():
+        environments += (
+            write_environment(tmp_path / f"shared/form-{number}{suffix}", line)
+            for number, line in enumerate(lines)
+        )
     generator = random.Random(82)  # noqa: S311 - it generates test data
-    for number in range(600):
-        key, text = ("parameter_overrides", "tags")[number % 2], f"A={generate_text(generator)}"
-        setting = json.dumps(generator.choice([text, [text, "D=4"]]))
-        environment = write_environment(tmp_path / f"{number}.toml", f"{key} = {setting}")
+    for number, (suffix, line) in enumerate(generate_lines(generator)):
+        environment = write_environment(tmp_path / f"{number}{suffix}", line)
         try:
             read_settings(environment)
         except CommandError:
             continue
         environments.append(environment)
-    assert len(environments) > 200
+    assert len(environments) > 450
     for environment, expected in zip(environments, ask_sam(tmp_path, environments), strict=True):
         assert read_settings(environment) == expected, environment
 
@@ -172,18 +244,51 @@ def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
         ('"ClusterSize=3 RestoreFrom="', 'write RestoreFrom=""'),
         (r'"ClusterSize=3\nTls=off"', "line break or tab after ClusterSize"),
         ('"ClusterSize = 3"', "does not have the form Name=Value"),
-        ('"ParameterKey=ClusterSize,ParameterValue=3"', "ParameterKey=…,ParameterValue=… is not supported"),
-        ('"file://prod.yaml"', "file://prod.yaml is not supported"),
-        ("{ClusterSize = 3}", "a mapping is not supported"),
+        ('"Tls=off ParameterKey=A,ParameterValue=3"', "sam would not read 'Tls=off "),
+        ('"ParameterKey=A,ParameterValue=a b"', "sam would not read 'b'"),
+        ('"ParameterKey=A,ParameterValue="', 'write ParameterKey=A,ParameterValue=""'),
+        ('"ParameterKey=A,ParameterValue=1,ParameterKey=B,ParameterValue=2"', "separate them with a space"),
+        ('"file://missing.yaml"', "missing.yaml: No such file"),
+        ('"file://prod.json"', "prod.json: its name must end with one of"),
+        ('"file://loop.yaml"', "loop.yaml includes itself"),
+        ('{"$include" = 3}', "$include must be a string"),
+        ("{EtcdVersion = 3.10}", "put the value of EtcdVersion in quotes"),
+        ("{A = {B = 1}}", "the value of A must be a string"),
         ("[3]", "3 is not supported"),
     ],
 )
-def test_other_forms_are_refused_with_the_cause(setting: str, cause: str, tmp_path: Path) -> None:
+def test_other_forms_are_refused_with_the_cause(
+    setting: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("loop.yaml").write_text("$include: file://loop.yaml", encoding="utf-8")
     environment = write_environment(tmp_path / "a.toml", f"parameter_overrides = {setting}")
     assert environment.get_text("stack_name") == "etcd"
     with pytest.raises(CommandError, match=r"parameter_overrides in \[default.deploy.parameters\]") as error:
         environment.parse_overrides()
     assert cause in str(error.value)
+
+
+@pytest.mark.parametrize("text", ['"Cost Center"=data team=db', '"a"="b c" "d"="e"'])
+def test_tags_that_sam_would_misread_are_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="sam would misread"):
+        values.parse_tags(text)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_disabled"),
+    [
+        ("disable_rollback = true", True),
+        ('disable_rollback = "True"', True),
+        ('on_failure = "DO_NOTHING"', True),
+        ("disable_rollback = false", False),
+        ('on_failure = "ROLLBACK"', False),
+    ],
+)
+def test_disabled_rollback_gets_a_warning(line: str, tmp_path: Path, *, is_disabled: bool) -> None:
+    environment = write_environment(tmp_path / "a.toml", line)
+    notes = list_notes(Namespace(config_file=environment.file, region="eu-west-1"), "etcd", "eu-west-1")
+    assert [note.split()[:2] for note in notes] == [["Warning:", line.partition(" ")[0]]] * is_disabled
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
