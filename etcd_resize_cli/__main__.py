@@ -26,7 +26,7 @@ from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.manual import format_reading_hints
-from etcd_resize_cli.streams import escape_output, filter_output
+from etcd_resize_cli.streams import escape_output, filter_output, wrap_output
 from etcd_resize_cli.subcommands.help import print_topic
 from etcd_resize_cli.subcommands.parsers import (
     SubcommandParser,
@@ -172,10 +172,12 @@ def main(argv: list[str] | None = None) -> int:
     command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:
-        arguments = _parse_arguments(command_line or ["--help"])
-        if arguments.command == "help":
-            return (status := print_topic(arguments.topic))
-        with ExitStack() as output_context:
+        with wrap_output(includes_stdout=False):
+            arguments = _parse_arguments(command_line or ["--help"])
+        # This filter is installed first, so that it sees the text after all other filters have changed it.
+        with wrap_output(includes_stdout=not _prints_data(arguments)), ExitStack() as output_context:
+            if arguments.command == "help":
+                return (status := print_topic(arguments.topic))
             return (status := _run_command_and_report_errors(arguments, command_line, output_context))
     except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
         return 1

@@ -16,13 +16,18 @@ from rich.status import Status
 from rich.text import Text
 
 from etcd_resize_cli.streams import FilteredStream, escape_output, filter_output
+from etcd_resize_cli.terminal import wrap_text
+
+SPINNER_COLUMNS = 2
 
 
 class _LiteralStatus(Status):
     """A spinner that shows its text literally. rich's spinner parses markup regardless of the console's settings."""
 
     def update(self, status: RenderableType | None = None, **options: Any) -> None:
-        super().update(Text(escape_output(status)) if isinstance(status, str) else status, **options)
+        if isinstance(status, str):  # rich would cut a long text off at the edge of the terminal.
+            status = Text(wrap_text(escape_output(status), self.console.width - SPINNER_COLUMNS))
+        super().update(status, **options)
 
     def start(self) -> None:
         super().start()

@@ -1,20 +1,55 @@
-"""Format tables and ages for the terminal. This module does no I/O."""
+"""Format tables and ages for the terminal."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
+from collections.abc import Collection, Sequence
 
 from etcd_resize.model.text import escape_text
+from etcd_resize_cli.terminal import get_terminal_width
 
+COLUMN_GAP = "  "
 AGE_IN_HOURS_THRESHOLD = 2
 """An age of at least this many hours is shown in hours instead of minutes."""
 
 
-def format_table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return one line per row, with the cells escaped and left-aligned in columns."""
+def format_table(rows: Sequence[Sequence[str]], *, right_aligned: Collection[int] = ()) -> list[str]:
+    """Return the lines of a table with escaped cells. ``right_aligned`` holds the indexes of the numeric columns.
+
+    If standard output is a terminal that is too narrow, the columns that do not fit form another table below, which
+    repeats the first column. If even two cells do not fit, each gets its own line.
+    """
     rows = [[*map(escape_text, row)] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    limit = get_terminal_width(sys.stdout) or sys.maxsize
+    lines: list[str] = []
+    for number, group in enumerate(_group_columns(widths, limit)):
+        # The first table lists every row. Another one needs only its header and the rows that have a value in it.
+        shown = [row for row in rows if not number or any(row[index] for index in group[1:])]
+        if number and len(shown) <= 1:
+            continue
+        lines += [""] if number else []
+        for row in shown:
+            cells = [
+                (str.rjust if index in right_aligned else str.ljust)(row[index], widths[index])
+                for index in group
+            ]
+            line = COLUMN_GAP.join(cells).rstrip()
+            lines += (
+                [line] if len(line) <= limit else [row[0], *(COLUMN_GAP + row[index] for index in group[1:])]
+            )
+    return lines
+
+
+def _group_columns(widths: Sequence[int], limit: int) -> list[list[int]]:
+    """Split the indexes of the columns into groups that fit the limit. Each group begins with the first column."""
+    groups = [[0]]
+    for index in range(1, len(widths)):
+        total = sum(widths[member] + len(COLUMN_GAP) for member in groups[-1]) + widths[index]
+        if total > limit and groups[-1] != [0]:
+            groups.append([0])
+        groups[-1].append(index)
+    return groups
 
 
 def format_age(seconds: float) -> str:

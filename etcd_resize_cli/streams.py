@@ -8,6 +8,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO
 
 from etcd_resize.model.text import escape_text
+from etcd_resize_cli.terminal import get_terminal_width, wrap_text
 
 
 class FilteredStream:
@@ -31,6 +32,22 @@ def filter_output(rewrite: Callable[[str], str], *, includes_stdout: bool = True
     stdout: Any = FilteredStream(sys.stdout, rewrite) if includes_stdout else sys.stdout
     stderr: Any = FilteredStream(sys.stderr, rewrite)
     with redirect_stdout(stdout), redirect_stderr(stderr):
+        yield
+
+
+@contextmanager
+def wrap_output(*, includes_stdout: bool) -> Iterator[None]:
+    """Break long lines between words during the ``with`` block, in each stream that writes to a terminal."""
+
+    def wrap_stream(stream: TextIO) -> Any:
+        if get_terminal_width(stream) is None:
+            return stream
+        return FilteredStream(stream, lambda text: wrap_text(text, get_terminal_width(stream)))
+
+    with (
+        redirect_stdout(wrap_stream(sys.stdout) if includes_stdout else sys.stdout),
+        redirect_stderr(wrap_stream(sys.stderr)),
+    ):
         yield
 
 

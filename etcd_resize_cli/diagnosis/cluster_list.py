@@ -29,6 +29,7 @@ from etcd_resize_cli.diagnosis import findings, observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.terminal import get_terminal_width
 
 FIRST_BATCH_TIMEOUT_SECONDS = 3.0
 """Clusters that respond within this time are printed together in sorted order. Later ones are printed as they
@@ -96,14 +97,18 @@ class Table:
     def __init__(self, regions: Iterable[str]) -> None:
         self._longest_region = max(regions, key=len)
         self._widths: list[int] = []
+        self._is_started = False
 
     def render_rows(self, rows: Sequence[ClusterRow], pending: Iterable[str]) -> list[str]:
         """Return the text lines for a batch of rows, preceded by the header if this is the first batch.
 
         ``pending`` names the stacks that later batches may contain, so that the first column leaves room for them.
-        If a column must grow, the header is repeated.
+        If a column must grow, the header is repeated. On a terminal, each batch is a table of its own, which fits.
         """
         lines = [row.table_cells for row in rows]
+        if get_terminal_width(sys.stdout):
+            separator, self._is_started = [""] if self._is_started else [], True
+            return [*separator, *formatting.format_table([TABLE_HEADER, *lines])]
         longest_name = max(pending, key=len, default="")
         spare = (longest_name, self._longest_region, "", "create-failed", "3.6.99", "", "119 minutes", "")
         widths = [max(map(len, column)) for column in zip(TABLE_HEADER, spare, *lines, strict=True)][:-1]

@@ -10,6 +10,7 @@ from etcd_resize.model.text import escape_text
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.formatting import format_table
 
 MIB = 1024 * 1024
 MAX_PREFIXES_SHOWN = 20
@@ -56,9 +57,7 @@ def format_prefix_table(
         )
         for prefix, keys, revisions, size, growth in prefixes[:MAX_PREFIXES_SHOWN]
     ]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for prefix, *figures in rows:
-        yield "  ".join([prefix.ljust(widths[0]), *map(str.rjust, figures, widths[1:])])
+    yield from format_table(rows, right_aligned=range(1, len(rows[0])))
     if len(prefixes) > MAX_PREFIXES_SHOWN:
         yield f"and {len(prefixes) - MAX_PREFIXES_SHOWN} more, which --json shows"
     newest, *earlier = snapshot_times

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import textwrap
 from collections.abc import Callable
 from difflib import get_close_matches
 from functools import partial
@@ -17,10 +18,23 @@ SHORTEST_CONFIG_ABBREVIATION = "--con"
 ``--check`` or ``--certificate``."""
 
 
+class WholeWordFormatter(argparse.HelpFormatter):
+    """A help formatter that breaks no word at a hyphen. argparse has no public API for this."""
+
+    def _split_lines(self, text: str, width: int) -> list[str]:
+        return textwrap.wrap(" ".join(text.split()), width, break_long_words=False, break_on_hyphens=False)
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return "\n".join(indent + line for line in self._split_lines(text, width - len(indent)))
+
+
 class SuggestingParser(argparse.ArgumentParser):
     """An argument parser that responds to a typo with the closest choice, instead of listing all choices."""
 
     subcommand_names: tuple[str, ...] = ()
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(formatter_class=WholeWordFormatter, **options)
 
     def error(self, message: str) -> NoReturn:
         """Print the error and exit. If an invalid choice resembles a valid one, suggest the valid one."""

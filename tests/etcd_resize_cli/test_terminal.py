@@ -1,0 +1,145 @@
+"""Test that the output fits a narrow terminal, and that whatever the user may copy stays on one line."""
+
+from __future__ import annotations
+
+import os
+import termios
+from collections.abc import Callable
+from contextlib import redirect_stderr, redirect_stdout, suppress
+
+import pytest
+
+from etcd_resize_cli.__main__ import build_parser, main
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.formatting import format_table
+from etcd_resize_cli.subcommands import status as status_command
+from etcd_resize_cli.terminal import wrap_text
+from tests.support.fakes.account import FakeAccount
+
+COLUMNS = 80
+SENTENCE = (
+    "The member on i-0123456789abcdef0 in eu-central-1a doesn't answer, and its well-known port is closed."
+)
+ROWS = [
+    ("member", "", "etcd", "database", "zone", "address", "instance"),
+    (
+        "orders-1",
+        "leader",
+        "3.6.17",
+        "20.0 MiB, 1%",
+        "eu-central-1a",
+        "172.31.100.200",
+        "i-0123456789abcdef0",
+    ),
+]
+
+
+def print_lines(lines: list[str]) -> None:
+    print(*lines, sep="\n")  # noqa: T201 - the command prints in this way
+
+
+def run_on_terminal(action: Callable[[], object]) -> list[str]:
+    """Return the lines that an action prints to a terminal of 80 columns. They must fit into its buffer."""
+    screen, terminal = os.openpty()
+    termios.tcsetwinsize(terminal, (24, COLUMNS))
+    with (
+        os.fdopen(terminal, "w", encoding="utf-8") as stream,
+        redirect_stdout(stream),
+        redirect_stderr(stream),
+    ):
+        action()
+    output = b""
+    with os.fdopen(screen, "rb", buffering=0) as reader, suppress(OSError):  # Linux ends the output with EIO.
+        while chunk := reader.read(4096):
+            output += chunk
+    return output.decode().splitlines()
+
+
+@pytest.mark.parametrize("width", range(30, 100, 7))
+def test_sentences_are_broken_between_words_and_keep_their_indentation(width: int) -> None:
+    lines = wrap_text(f"  {SENTENCE} {SENTENCE}", width).splitlines()
+    assert all(len(line) <= width and line.startswith("  ") for line in lines)
+    assert " ".join(lines).split() == SENTENCE.split() * 2
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "etcd-resize --stack orders --region eu-central-1 replace etcd-1 InstanceType=m7g.large",
+        "etcd-resize deploy 'SnapshotRate=rate(2 hours), or so' --termination-protection on",
+        "aws cloudformation rollback-stack --stack-name orders",
+        "etcdctl member remove 8e9e05c52164694d",
+        "--stack orders",
+    ],
+)
+def test_command_in_a_sentence_stays_on_one_line(command: str) -> None:
+    for width in range(20, 120):
+        assert command in wrap_text(f"To repair the cluster, run {command}, which takes a minute.", width)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Next: etcd-resize repair && etcd-resize user add the --prefix /a/",
+        "etcd-resize restore s3://bucket/a.db 'BaseUserData=first line\nsecond line of the value' Tls=off",
+        'parameter_overrides = ["ClusterSize=5", "Tls=off", "VolumeSize=20"]',
+        '      parameter_overrides: ["ClusterSize=5", "Tls=off", "VolumeSize=20"]',
+        "```\nmake tools check test test-ci test-long\n```",
+    ],
+)
+def test_line_to_copy_is_never_broken(text: str) -> None:
+    assert wrap_text(f"Copy this:\n{text}\n", 20) == f"Copy this:\n{text}\n"
+
+
+def test_progress_line_beside_a_spinner_continues_below_its_text() -> None:
+    text = "\r\x1b[2K  10:00:00  etcd-4 joins as a learner\n"
+    assert wrap_text(text, 30) == "\r\x1b[2K  10:00:00  etcd-4 joins as a\n            learner\n"
+
+
+def test_wide_table_continues_below_only_on_a_terminal() -> None:
+    assert [line.split()[-1] for line in format_table(ROWS)] == ["instance", "i-0123456789abcdef0"]
+    lines = run_on_terminal(lambda: print_lines(format_table(ROWS)))
+    assert max(map(len, lines)) <= COLUMNS
+    assert lines[2:] == ["", "member    instance", "orders-1  i-0123456789abcdef0"]
+
+
+def test_cell_that_does_not_fit_beside_the_first_gets_its_own_line() -> None:
+    rows = [("Endpoints", "e" * 75), ("Key", "key.pem")]
+    lines = run_on_terminal(lambda: print_lines(format_table(rows)))
+    assert lines == ["Endpoints", f"  {'e' * 75}", "Key        key.pem"]
+
+
+def test_list_fits_the_terminal() -> None:
+    lines = run_on_terminal(
+        lambda: FakeAccount("etcd-of-the-order-service-in-production").run_command("list")
+    )
+    assert max(map(len, lines)) <= COLUMNS
+    assert {"healthy", "3.6.17", "snapshot"} <= {*" ".join(lines).split()}
+
+
+def test_messages_are_wrapped_after_their_commands_are_completed(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    message = "The member does not answer, and its port is closed: run etcd-resize repair"
+
+    def print_messages(*_: object) -> int:
+        print_lines([message])
+        create_console().print(message)
+        return 0
+
+    monkeypatch.setattr(status_command, "run", print_messages)
+    expected = [message.removesuffix(" etcd-resize repair"), "etcd-resize --stack orders repair"]
+    assert run_on_terminal(lambda: main(["status", "--stack", "orders"])) == expected * 2
+    main(["status", "--stack", "orders"])
+    assert capsys.readouterr().out.splitlines() == [" ".join(expected)] * 2
+
+
+def test_help_breaks_no_word_at_a_hyphen(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(COLUMNS))
+    for name in build_parser().subcommand_names:
+        with pytest.raises(SystemExit, match="0"):
+            main([name, "--help"])
+    lines = capsys.readouterr().out.splitlines()
+    assert [line for line in lines if line.endswith("-")] == []
