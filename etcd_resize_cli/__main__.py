@@ -71,6 +71,12 @@ MESSAGES_BY_ERROR_CODE = {
     ),
 }
 """The messages that replace those of AWS, because they say what to do."""
+HELP_EXAMPLES = """examples:
+  etcd-resize deploy ClusterSize=3       create a cluster of three members
+  etcd-resize resize 5 --dry-run         preview its growth to five members
+  etcd-resize status --stack orders      check the cluster of another stack
+
+For the options of a command, run etcd-resize COMMAND --help"""
 SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
 CONNECT_FAILED_SCRIPT = """unset ETCDCTL_DISCOVERY_SRV
 export ETCDCTL_ENDPOINTS=unix:///etcd-resize-connect-has-failed
@@ -102,7 +108,11 @@ class PrintVersionAction(argparse.Action):
 def build_parser() -> SuggestingParser:
     """Build the argument parser. Each subcommand is implemented by the module of its name in ``subcommands``."""
     root_parser = SuggestingParser(
-        prog="etcd-resize", description="Runs etcd clusters on AWS.", parents=[build_global_options_parser()]
+        prog="etcd-resize",
+        usage="%(prog)s [OPTIONS] COMMAND ...",
+        description="Runs etcd clusters on AWS.",
+        epilog=HELP_EXAMPLES,
+        parents=[build_global_options_parser()],
     )
     root_parser.add_argument(
         "--version",
@@ -111,7 +121,11 @@ def build_parser() -> SuggestingParser:
         help="print the release that deploy installs, and exit",
     )
     subcommands = root_parser.add_subparsers(
-        title="commands", metavar="COMMAND", required=True, parser_class=SubcommandParser
+        prog=root_parser.prog,
+        metavar="COMMAND",
+        required=True,
+        parser_class=SubcommandParser,
+        help=argparse.SUPPRESS,
     )
 
     def command(name: str, description: str) -> None:
@@ -121,33 +135,40 @@ def build_parser() -> SuggestingParser:
         """
         module_name = name.replace("-", "_")
         add_subparser(subcommands, name, description, module_name).set_defaults(command=module_name)
+        root_parser.add_help_entry(name, description)
 
+    root_parser.start_help_section("check a cluster")
     command("status", "check the cluster, and name the next command if something is wrong")
     command("list", "show all clusters of the region, each with its health and its next command")
+    command("why", "print the reason of the last failed change")
+    command("logs", "print the etcd log of a member, or the log of a function of the stack")
+    root_parser.start_help_section("create, change or delete a cluster")
     command("deploy", "create a cluster, or update it to this release")
     command("resize", "change the number of members")
     command("replace", "replace members, for a newer image or changed parameters")
     command("upgrade", "upgrade etcd, through all versions that it requires")
     command("adopt", "finish a migration: remove the old members, and take the cluster over")
-    command("why", "print the reason of the last failed change")
-    command("logs", "print the etcd log of a member, or the log of a function of the stack")
+    command("delete", "delete the cluster; its snapshots stay")
+    root_parser.start_help_section("connect applications")
     command("connect", "download the client's certificate, and print the variables for etcdctl")
+    command("client", "give each application its own certificate")
+    command("user", "give each application its own user in etcd")
+    root_parser.start_help_section("back up, maintain or repair a cluster")
+    command("snapshot", "take a snapshot")
+    command("restore", "restore a snapshot or some of its keys, or create a new stack from it")
+    command("defragment", "defragment the database of each member")
     command("restart", "stop and start the instances of members; their data stays")
     command(
         "repair",
         "repair the quorum, deleted resources, a failed rollback, and other problems that status reports",
     )
-    command("snapshot", "take a snapshot")
-    command("restore", "restore a snapshot or some of its keys, or create a new stack from it")
-    command("client", "give each application its own certificate")
-    command("user", "give each application its own user in etcd")
-    command("defragment", "defragment the database of each member")
-    command("delete", "delete the cluster; its snapshots stay")
+    root_parser.start_help_section("prepare a deployment")
     command("vpc", "print the parameters of a VPC for a new cluster")
     command("samconfig", "print the stack's environment for sam, or save it in samconfig.toml")
     command("terraform", "upload the release, and print the stack's configuration for Terraform")
     command("role", "create or update a service role, with which CloudFormation changes stacks")
     command("user-data", "print the UserData that an instance would get; this works offline")
+    root_parser.start_help_section("read the manual")
     command("help", "print a page of the manual, or list the topics; this works offline")
     root_parser.subcommand_names = tuple(subcommands.choices)
     return root_parser

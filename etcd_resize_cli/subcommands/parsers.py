@@ -16,6 +16,13 @@ from typing import Any, NoReturn
 SHORTEST_CONFIG_ABBREVIATION = "--con"
 """A shorter abbreviation never means ``--config-env`` or ``--config-file``, because scripts use it for ``--compact``,
 ``--check`` or ``--certificate``."""
+SYNONYMS = {
+    "create": ("deploy", "add"),
+    "destroy": ("delete",),
+    "scale": ("resize",),
+    "backup": ("snapshot",),
+}
+"""The subcommands and actions that do what a word of other tools means, although their spelling is not similar."""
 
 
 class WholeWordFormatter(argparse.HelpFormatter):
@@ -25,6 +32,8 @@ class WholeWordFormatter(argparse.HelpFormatter):
         return textwrap.wrap(" ".join(text.split()), width, break_long_words=False, break_on_hyphens=False)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
+        if "\n" in text:  # The text has its own layout.
+            return textwrap.indent(text, indent)
         return "\n".join(indent + line for line in self._split_lines(text, width - len(indent)))
 
 
@@ -39,9 +48,22 @@ class SuggestingParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the error and exit. If an invalid choice resembles a valid one, suggest the valid one."""
         typo = re.search(r"invalid choice: '(.+)' \(choose from (.+)\)", message)
-        if typo and (close_matches := get_close_matches(typo[1], re.findall(r"[\w-]+", typo[2]), n=1)):
-            message = f"there is no {typo[1]}: do you mean {close_matches[0]}?"
+        if typo:
+            choices = re.findall(r"[\w-]+", typo[2])
+            synonyms = [word for word in SYNONYMS.get(typo[1], ()) if word in choices]
+            if suggestions := synonyms or get_close_matches(typo[1], choices, n=1):
+                message = f"there is no {typo[1]}: do you mean {suggestions[0]}?"
         super().error(message)
+
+    def start_help_section(self, title: str) -> None:
+        """Add a section to the help, above the options. argparse has no public API to group subcommands."""
+        self.add_argument_group(title)
+        self._action_groups.insert(-1, self._action_groups.pop())
+
+    def add_help_entry(self, name: str, text: str) -> None:
+        """List a subcommand in the section that was started last."""
+        entry = argparse.Action([], name, help=text)
+        self._action_groups[-2]._group_actions.append(entry)  # noqa: SLF001 - there is no public API
 
     def _get_option_tuples(self, option_string: str) -> list[Any]:
         """Return the options that an abbreviation can mean. argparse has no public API to restrict them."""

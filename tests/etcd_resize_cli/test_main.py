@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -37,6 +38,8 @@ def test_invalid_size_error_includes_a_valid_example(size: str, capsys: pytest.C
     ("typed", "answer"),
     [
         ("statsu", "there is no statsu: do you mean status?"),
+        ("create", "there is no create: do you mean deploy?"),
+        ("user create", "there is no create: do you mean add?"),
         ("user lst", "there is no lst: do you mean list?"),
         ("snapshot --lst", "snapshot does not take --lst: see etcd-resize snapshot --help"),
         ("restore", "the following arguments are required: SNAPSHOT\n"),
@@ -82,6 +85,20 @@ def test_command_without_arguments_lists_subcommands(capsys: pytest.CaptureFixtu
     with pytest.raises(SystemExit, match="0"):
         main([])
     assert "change the number of members" in capsys.readouterr().out
+
+
+def test_help_lists_each_command_under_a_task_and_has_three_valid_examples() -> None:
+    parser = build_parser()
+    text = parser.format_help()
+    tasks, _, rest = text.partition("\noptions:\n")
+    assert re.findall(r"(?m)^  ([a-z-]+)  ", tasks) == [*parser.subcommand_names]
+    assert "\ncheck a cluster:\n  status " in tasks
+    examples = re.findall(r"(?m)^  etcd-resize (.+?)  ", rest)
+    assert [parser.parse_args(example.split()).command for example in examples] == [
+        "deploy",
+        "resize",
+        "status",
+    ]
 
 
 def test_main_leaves_sigpipe_ignored_for_its_caller() -> None:
