@@ -172,10 +172,32 @@ def get_stack(account: Account, name: str) -> Stack:
     stack = find_stack(account, name)
     if stack is None or stack.status == REVIEW_STATUS:
         raise CommandError(
-            f"there is no stack {name} in {account.region}: check --stack and --region. To create it, run etcd-resize"
-            " deploy, and add --config-env if its parameters are in a samconfig file"
+            f"{describe_missing_stack(account, name)}. To create the stack, run etcd-resize deploy, and add"
+            " --config-env if its parameters are in a samconfig file"
         )
     return stack
+
+
+def describe_missing_stack(account: Account, name: str) -> str:
+    """Return the message for a stack that does not exist, with the clusters that the user may have meant."""
+    alternatives = "Check --stack"
+    with denials.skip_on_error("list the other clusters", warn_if_denied=False):
+        names = sorted(
+            stack.name
+            for stack in list_stacks(account)
+            if stack.name != name
+            and "ClusterSize" in stack.parameters
+            and CLUSTER_RESOURCE_TYPE in _list_resource_types(account, stack)
+        )
+        alternatives = (
+            f"If you mean another cluster of this region, set --stack to its name: {', '.join(names)}"
+            if names
+            else "This region has no other cluster"
+        )
+    return (
+        f"there is no stack {name} in {account.region}. {alternatives}. If the cluster is in another region, add"
+        " --region. To find it, run etcd-resize list --all-regions"
+    )
 
 
 def require_updatable(stack: Stack) -> Stack:

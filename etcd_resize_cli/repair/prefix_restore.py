@@ -30,6 +30,7 @@ from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     Stack,
+    describe_missing_stack,
     find_stack,
     require_cluster_stack,
     send_request,
@@ -49,8 +50,7 @@ def restore_prefix(account: Account, name: str, arguments: Namespace, console: C
     stack = find_stack(account, name)
     if stack is None or not stack.was_created:
         raise CommandError(
-            f"there is no stack {name} in {account.region}, and --prefix restores keys only into a running cluster:"
-            " check --stack and --region"
+            f"{describe_missing_stack(account, name)}. The option --prefix restores keys only into a running cluster"
         )
     require_cluster_stack(account, stack)
     try:

@@ -6,7 +6,7 @@ import argparse
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
-from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.cloud.stacks import describe_missing_stack, find_stack
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
@@ -16,7 +16,7 @@ from etcd_resize_cli.manual import format_reading_hints
 def run(account: Account, name: str, _: argparse.Namespace) -> int:
     """Print the error messages of the stack's last failed operation, and what to do about them."""
     if (stack := find_stack(account, name)) is None:
-        raise CommandError(f"there is no stack {name} in {account.region}: check --stack and --region")
+        raise CommandError(describe_missing_stack(account, name))
     client = account.client("cloudformation")
     failures = find_last_failures(client, name)
     if (

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import get_stack
 from etcd_resize_cli.errors import CommandError
+from tests.support.fakes.account import FakeAccount
 
 
 @pytest.mark.parametrize(
@@ -41,3 +45,21 @@ def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> 
     stack = stacks.Stack("etcd", "arn:stack", status, {"ClusterSize": "3"}, {})
     with pytest.raises(CommandError, match=reason):
         connection.download_certificates_and_build_etcdctl_exports(Account("", ""), stack)
+
+
+@pytest.mark.parametrize(
+    ("account", "hint"),
+    [
+        (FakeAccount("orders", "etcd"), "set --stack to its name: etcd, orders."),
+        (FakeAccount(), "This region has no other cluster."),
+        (FakeAccount("etcd", region="forbidden"), "Check --stack."),
+    ],
+)
+def test_missing_stack_gets_the_other_clusters_and_the_region_before_the_advice_to_create_it(
+    account: Any, hint: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.find_stack", lambda *_: None)
+    with pytest.raises(
+        CommandError, match=f"^there is no stack etcdd .*{hint} .*--region.* etcd-resize deploy"
+    ):
+        get_stack(account, "etcdd")

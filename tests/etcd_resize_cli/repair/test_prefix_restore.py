@@ -94,8 +94,13 @@ def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
     ],
 )
 def test_invalid_arguments_get_one_message_and_never_start_a_full_restore(
-    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
+    function: ScriptedFunction,
+    capsys: pytest.CaptureFixture[str],
+    arguments: list[str],
+    message: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.list_stacks", lambda _: [])
     assert main([*RESTORE, "--yes", *arguments]) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert message in line
