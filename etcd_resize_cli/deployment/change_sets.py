@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import math
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,7 +17,7 @@ from rich.console import Console
 from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import image_parameter, networks
+from etcd_resize_cli.cloud import denials, image_parameter, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -44,6 +45,7 @@ from etcd_resize_cli.deployment.failure_report import (
     explain_last_failure,
     format_failures,
 )
+from etcd_resize_cli.diagnosis.cluster_list import RELEASE_VERSION_PATTERN
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import announce_risks
 
@@ -277,7 +279,12 @@ class StackChanger:
             failures = [] if is_unchanged else find_validation_failures(client, self.name, change_set["Id"])
             client.delete_change_set(ChangeSetName=change_set["Id"])
             if stack and is_unchanged:
-                self.echo(f"{self.name} needs no update.")
+                planned = [*self._describe_setting_changes(stack, request)] if self.dry_run else []
+                self.echo(
+                    "\n".join([*planned, "This was a dry run: the stack has not changed."])
+                    if planned
+                    else f"{self.name} needs no update."
+                )
                 self._set_termination_protection(stack)
                 return stack
             raise CommandError(format_failures(failures) or reason) from error
@@ -291,6 +298,7 @@ class StackChanger:
                 change_set["Id"],
                 before,
                 requested,
+                [*self._describe_setting_changes(stack, request)],
                 uploaded="TemplateURL" in template,
             )
             self._print_samconfig_drift(drift)
@@ -356,12 +364,32 @@ class StackChanger:
         options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
         return {name: value for name, value in options.items() if value}
 
+    def _describe_setting_changes(self, stack: Stack | None, request: Mapping[str, Any]) -> Iterator[str]:
+        """Yield the lines of the preview for what a change set does not list. ``stack`` is None for a new stack."""
+        yield from preview.summarize_option_changes(stack.options if stack else {}, request)
+        protection = "on" if stack and stack.has_termination_protection else "off"
+        if self.termination_protection not in {None, protection}:
+            yield f"termination protection: {protection} → {self.termination_protection}"
+        if stack and "TemplateURL" in request:
+            with denials.skip_on_error("compare the releases"):
+                body = self.account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
+                old, new = (
+                    match[1] if (match := RELEASE_VERSION_PATTERN.search(text)) else "unknown"
+                    for text in (
+                        body if isinstance(body, str) else json.dumps(body),  # boto3 parses JSON templates.
+                        release_files.read_template_text(release_files.MAIN_TEMPLATE_NAME),
+                    )
+                )
+                if old != new:
+                    yield f"release, with the code of the functions and their layers: {old} → {new}"
+
     def _print_preview_and_delete_change_set(
         self,
         stack: Stack,
         change_set: str,
         before: Mapping[str, str],
         requested: Mapping[str, str],
+        setting_changes: Sequence[str],
         *,
         uploaded: bool,
     ) -> None:
@@ -386,6 +414,7 @@ class StackChanger:
         )
         for line in (
             *preview.summarize_changes(before, {**before, **requested}, changes),
+            *setting_changes,
             preview.format_cost_estimate(before, {**before, **requested}, main_template, watch_template),
             f"This was a dry run: {unchanged}.",
         ):

@@ -14,6 +14,9 @@ ResourceChange = Mapping[str, Any]
 """A ``ResourceChange`` entry in the response of CloudFormation's ``DescribeChangeSet``."""
 MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member(\d)")
 """The logical ID of a member's nested stack. A change set lists all of these stacks, even the unchanged ones."""
+LAYER_TYPE = "AWS::Lambda::LayerVersion"
+LAYER_HASH_PATTERN = re.compile(r"[0-9a-f]{10}$")
+"""The end of a layer's logical ID. SAM derives it from the properties, which include the place of the upload."""
 DEFAULT_MARKER = "blue"
 NEW_MEMBER_ONLY_PARAMETERS = {
     *("ImageId", "InstanceType", "VolumeSize", "Dialect", "BaseUserData", "PrometheusSecurityGroupId"),
@@ -32,11 +35,14 @@ def summarize_changes(
     yield from _describe_member_changes(before, after, changes) or ["no member joins, leaves or is replaced"]
     if before and _get_trusted_ca_numbers(before) != _get_trusted_ca_numbers(after):
         yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
-    for name in sorted(name for name in before.keys() & after.keys() if before[name] != after[name]):
+    for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
-        yield f"{name}: {before[name] or 'empty'} → {after[name] or 'empty'}{scope_note}"
+        yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
     remaining = [
-        change for change in changes if not MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"])
+        change
+        for change in changes
+        if not MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"])
+        and not _is_moved_layer(change, changes)
     ]
     for verb, key, value in (
         ("created", "Action", "Add"),
@@ -47,6 +53,17 @@ def summarize_changes(
             yield f"{verb}: " + ", ".join(
                 f"{change['LogicalResourceId']} ({change['ResourceType']})" for change in matching
             )
+
+
+def summarize_option_changes(before: Mapping[str, Any], request: Mapping[str, Any]) -> Iterator[str]:
+    """Yield lines that describe the changes to the stack's service role, tags and SNS topics.
+
+    Both arguments have the keys of a CreateChangeSet request. An option that ``request`` omits stays as it is.
+    """
+    old, new = _flatten_options(before), _flatten_options({**before, **request})
+    for name in sorted(old.keys() | new.keys()):
+        if old.get(name) != new.get(name):
+            yield f"{name}: {old.get(name, 'none')} → {new.get(name, 'none')}"
 
 
 def format_cost_estimate(
@@ -89,6 +106,27 @@ def find_replaced_member_numbers(
     if new.number > old.number:
         replaced |= {*(new.members or numbers)}
     return sorted(replaced.intersection(numbers))
+
+
+def _flatten_options(options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the value of each stack option and of each tag, by its name in the preview."""
+    return {
+        "service role": options.get("RoleARN") or "none",
+        "topics": ", ".join(sorted(options.get("NotificationARNs", ()))) or "none",
+        **{f"tag {tag['Key']}": tag["Value"] or "empty" for tag in options.get("Tags", ())},
+    }
+
+
+def _is_moved_layer(change: ResourceChange, changes: Sequence[ResourceChange]) -> bool:
+    """Return whether a change adds or removes a layer that the stack has both before and after the update."""
+    name = LAYER_HASH_PATTERN.sub("", change["LogicalResourceId"])
+    actions = {
+        other["Action"]
+        for other in changes
+        if other["ResourceType"] == LAYER_TYPE
+        and LAYER_HASH_PATTERN.sub("", other["LogicalResourceId"]) == name
+    }
+    return actions == {"Add", "Remove"}
 
 
 def _describe_member_changes(

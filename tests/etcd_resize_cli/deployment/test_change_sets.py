@@ -86,6 +86,11 @@ class FakeCloudFormation:
     def get_template_summary(self, **_: object) -> dict[str, Any]:
         return {"ResourceTypes": ["Custom::EtcdCluster"]}
 
+    def get_template(self, **_: object) -> dict[str, Any]:
+        return {
+            "TemplateBody": {"Metadata": {"AWS::ServerlessRepo::Application": {"SemanticVersion": "0.3.0"}}}
+        }
+
     def delete_stack(self, **_: object) -> None:
         self.status = "DELETE_COMPLETE"
         self.events[:0] = [self._build_event("DELETE_COMPLETE"), self._build_event("DELETE_IN_PROGRESS")]
@@ -185,6 +190,35 @@ def test_termination_protection_is_set_even_if_nothing_else_changes(
     )
     changer.deploy(upload, {}, DECLARED_PARAMETERS)
     assert calls == protected
+
+
+@pytest.mark.parametrize("has_changes", [True, False])
+def test_preview_shows_the_changes_that_a_change_set_does_not_list(
+    monkeypatch: pytest.MonkeyPatch, *, has_changes: bool
+) -> None:
+    cloud, output = FakeCloudFormation("UPDATE_COMPLETE"), io.StringIO()
+    error = None if has_changes else WaiterError("", "", {"StatusReason": "No updates are to be performed."})
+    monkeypatch.setattr(cloud, "get_waiter", lambda _: Mock(wait=Mock(side_effect=error)))
+    monkeypatch.setattr(cloud, "get_paginator", lambda _: Mock(paginate=lambda **_: [{"Changes": []}]))
+    monkeypatch.setattr(cloud, "delete_change_set", Mock(), raising=False)
+    StackChanger(
+        cast("Account", cloud),
+        "etcd",
+        Console(file=output, soft_wrap=True),
+        role="arn:role",
+        tags={"team": "other", "stage": "prod"},
+        topics=["arn:topic"],
+        termination_protection="on",
+        dry_run=True,
+    ).deploy(upload, {}, DECLARED_PARAMETERS)
+    *options, release = [line for line in output.getvalue().splitlines() if "→" in line and "$" not in line]
+    assert options == [
+        "tag stage: none → prod",
+        "tag team: data → other",
+        "topics: none → arn:topic",
+        "termination protection: off → on",
+    ]
+    assert "their layers: 0.3.0 → " in release
 
 
 class CloudFormationWithFailedValidation(FakeCloudFormation):

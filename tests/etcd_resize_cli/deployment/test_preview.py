@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize_cli import release_files
-from etcd_resize_cli.deployment.preview import NEW_MEMBER_ONLY_PARAMETERS, summarize_changes
+from etcd_resize_cli.deployment.preview import LAYER_TYPE, NEW_MEMBER_ONLY_PARAMETERS, summarize_changes
 
 CURRENT_PARAMETERS = {
     "ClusterSize": "3",
@@ -42,6 +42,19 @@ MEMBER_CHANGES = [build_resource_change(f"Member{number}") for number in (1, 2, 
             {"ClusterSize": "2"},
             [build_resource_change("Member3", "Remove")],
             ["leaving: orders-3", "ClusterSize: 3 → 2"],
+        ),
+        ({"AddedLater": "on"}, [], ["no member joins, leaves or is replaced", "AddedLater: none → on"]),
+        (
+            {},
+            [
+                build_resource_change("PackagesArm640123456789", "Remove", LAYER_TYPE),
+                build_resource_change("PackagesArm64abcdef0123", "Add", LAYER_TYPE),
+                build_resource_change("CertificatesArm64abcdef0123", "Add", LAYER_TYPE),
+            ],
+            [
+                "no member joins, leaves or is replaced",
+                f"created: CertificatesArm64abcdef0123 ({LAYER_TYPE})",
+            ],
         ),
         ({"Replace2": "blue"}, [], ["replaced: orders-2", "Replace2: green → blue"]),
         (
