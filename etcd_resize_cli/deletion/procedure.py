@@ -6,6 +6,7 @@ from argparse import Namespace
 
 from rich.console import Console
 
+from etcd_resize.aws import parse_tags
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import assess_cluster
@@ -139,6 +140,15 @@ def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) ->
         )
 
 
+def _list_restore_options(stack: Stack) -> list[str]:
+    """Return the options that give a new stack the tags and the SNS topics of this one.
+
+    ``--tag`` has no notation for a name with an equals sign, so such a tag is left out.
+    """
+    tags = [f"--tag={name}={value}" for name, value in parse_tags(stack.options).items() if "=" not in name]
+    return [*tags, *(f"--notification-arn={topic}" for topic in stack.options.get("NotificationARNs", ()))]
+
+
 def _print_restore_command(account: Account, stack: Stack, options: str) -> None:
     """Print the command that recreates a deleted stack from its newest snapshot.
 
@@ -151,6 +161,7 @@ def _print_restore_command(account: Account, stack: Stack, options: str) -> None
                 *release_template.list_non_default_parameters(
                     stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
                 ),
+                *_list_restore_options(stack),
             )
             command = " ".join(filter(None, ("etcd-resize", options, "restore", restore_arguments)))
             print(f"This creates the cluster again from its newest snapshot:\n{command}")

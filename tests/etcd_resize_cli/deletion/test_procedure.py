@@ -97,7 +97,8 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     """After the stack is deleted, no command can find the snapshot."""
     snapshots = dict.fromkeys(("s3://b/old.db", "s3://b/my last.db"), "2026-12-22 10:00:00  1.0 MiB")
     parameters = {"ClusterSize": "5", "VolumeSize": "20", "Members": "green", "SnapshotRate": "rate(2 hours)"}
-    stack = Stack("orders", "arn", "CREATE_COMPLETE", parameters, {})
+    stack_options = {"Tags": [{"Key": "-cost center", "Value": "a=b c"}], "NotificationARNs": ["arn:topic"]}
+    stack = Stack("orders", "arn", "CREATE_COMPLETE", parameters, {}, stack_options)
     monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: stack)
     monkeypatch.setattr(
         last_snapshot, "fetch_health_report", lambda *_: parse_report({"state": "healthy", "members": []})
@@ -110,8 +111,10 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     arguments = build_parser().parse_args(["delete", "--yes", *options])
     assert delete_command.run(cast("Account", account), "orders", arguments) == 0
     command = shlex.split(capsys.readouterr().out.splitlines()[-1])
-    assert command[:-2] == ["etcd-resize", *options, "restore", "s3://b/my last.db"]
-    assert {*command[-2:]} == {"ClusterSize=5", "SnapshotRate=rate(2 hours)"}
+    assert command[:-4] == ["etcd-resize", *options, "restore", "s3://b/my last.db"]
+    restore = build_parser().parse_args(command[1:])
+    assert {*restore.words} == {"ClusterSize=5", "SnapshotRate=rate(2 hours)"}
+    assert (restore.tag, restore.notification_arn) == ([("-cost center", "a=b c")], ["arn:topic"])
 
 
 def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
