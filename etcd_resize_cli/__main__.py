@@ -255,7 +255,7 @@ def _run_command_and_report_errors(
             arguments = selection.resolve_global_options(arguments, needs_stack=needs_stack)
         _install_output_filters(arguments, output_context)
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
-        name = getattr(arguments, "stack", "etcd")
+        name = _get_stack_name(arguments)
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if needs_stack:
                 for note in selection.list_notes(arguments, name, account.region):
@@ -264,7 +264,15 @@ def _run_command_and_report_errors(
             record_run = partial(command_history.record_command_run, account, name, command_line)
         record_run("")
         status: int = load_subcommand(arguments.command).run(account, name, arguments)
-    except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, CommandError) as error:
+    except (
+        BotoCoreError,
+        ClientError,
+        EtcdResizeError,
+        KeyboardInterrupt,
+        OSError,
+        UnicodeEncodeError,
+        CommandError,
+    ) as error:
         denials.dismiss(error)
         denials.warn_about_skipped_steps()
         # The remedies of the state store are meant for the functions, so the user sees the error of AWS instead.
@@ -279,6 +287,16 @@ def _run_command_and_report_errors(
         return 1
     denials.warn_about_skipped_steps()
     return status
+
+
+def _get_stack_name(arguments: argparse.Namespace) -> str:
+    """Return the name of the chosen stack. Raise CommandError if it may be impossible to encode."""
+    name: str = getattr(arguments, "stack", "etcd")
+    if not name.isascii():
+        raise CommandError(
+            "the name of a stack can have only ASCII letters, digits and hyphens: check --stack"
+        )
+    return name
 
 
 def _install_output_filters(arguments: argparse.Namespace, output_context: ExitStack) -> None:
@@ -321,6 +339,9 @@ def _format_error(error: BaseException) -> str:
             text = error.full_message
         case OSError(filename=str() as file):
             text = f"cannot use {file}: {error.strerror}"
+        case UnicodeEncodeError():
+            characters = error.object[error.start : error.end]
+            text = f"cannot encode the characters {characters!a}: use a UTF-8 locale, such as LC_ALL=C.UTF-8"
         case KeyboardInterrupt():
             text = text or "interrupted. Operations that have started in AWS continue: run etcd-resize status"
     return text

@@ -64,6 +64,15 @@ def test_command_in_an_error_message_addresses_the_same_stack(
     assert capsys.readouterr().err == "it failed: run etcd-resize --stack staging repair\n"
 
 
+@pytest.mark.parametrize("name", ["köln", "k\udcc3\udcb6ln"], ids=["UTF-8 locale", "ASCII locale"])
+def test_stack_name_outside_ascii_is_refused(
+    name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(status_command, "run", lambda *_: 0)
+    assert main(["status", "--stack", name]) == 1
+    assert "only ASCII letters" in capsys.readouterr().err
+
+
 def test_refusal_by_a_function_is_not_reported_as_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     account = Account("eu-west-1", "")
     for error_type, expected_prefix in (
@@ -190,6 +199,10 @@ def test_connect_unsets_srv_discovery_of_another_cluster() -> None:
     ("error", "advice"),
     [
         (NoCredentialsError(), "run aws login"),
+        (
+            UnicodeEncodeError("utf-8", "K\udcc3\udcb6ln", 1, 3, "surrogates not allowed"),
+            "use a UTF-8 locale",
+        ),
         (EndpointConnectionError(endpoint_url="https://sts.eu-wset-1.amazonaws.com"), "name of the region"),
     ],
 )
