@@ -185,6 +185,13 @@ def test_all_removed_members_are_replaced_by_one_command() -> None:
     )
 
 
+def test_member_that_etcd_does_not_list_is_not_said_to_be_removed() -> None:
+    """After a failed growth without a rollback, such a member has never joined."""
+    health = build_health_report(build_member(1), build_member(2), problems=build_problems("stray", "etcd-3"))
+    (finding,) = diagnose_problems(parse_situation(health))
+    assert finding.text == "etcd-3 is not a member of the cluster"
+
+
 def test_dns_records_of_removed_members_do_not_delay_their_replacement() -> None:
     obsolete = [Problem("obsolete-dns", "any text", "delete them", "etcd-resize repair")]
     removed = build_health_report(build_member(2), problems=build_problems("stray", "etcd-1", "etcd-3"))
