@@ -16,7 +16,7 @@ from tomlkit.exceptions import TOMLKitError
 
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides
 
 Settings = Mapping[str, str | bool | list[str]]
 
@@ -75,7 +75,7 @@ def select_changes(environment: Environment | None, settings: Settings) -> Setti
 def describe_kept_settings(environment: Environment, settings: Settings) -> Iterator[str]:
     """Yield a warning for each setting of the environment that lacks a part of the value in ``settings``."""
     parsers: dict[str, Callable[[object], list[str]]] = {
-        OVERRIDES_KEY: lambda setting: _format_pairs(values.parse_overrides(setting)),
+        OVERRIDES_KEY: lambda setting: _format_pairs(resolve_overrides(setting)),
         "tags": lambda setting: _format_pairs(values.parse_tags(setting)),
         **dict.fromkeys(("role_arn", "s3_bucket", "notification_arns"), values.parse_words),
     }

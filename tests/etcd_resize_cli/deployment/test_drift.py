@@ -21,7 +21,7 @@ region = "eu-west-1"
 parameter_overrides = ["ClusterSize=3 VolumeSize=20", "AutomaticReplacement=1-all"]
 [mapping.deploy.parameters]
 stack_name = "other"
-parameter_overrides = {ClusterSize = 3}
+parameter_overrides = {ClusterSize = {default = 3}}
 """
 BEFORE = {"ClusterSize": "3", "VolumeSize": "20", "Tls": "on", "AutomaticReplacement": "1-all"}
 
@@ -76,5 +76,5 @@ def test_earlier_change_that_is_not_committed_is_named() -> None:
 
 def test_overrides_that_cannot_be_read_cause_a_warning_and_no_error() -> None:
     (warning,) = describe({"ClusterSize": "5"}, "other")
-    assert "a mapping is not supported" in warning
+    assert "the value of ClusterSize must be a string" in warning
     assert warning.endswith("Check that the next sam deploy keeps ClusterSize=5")
