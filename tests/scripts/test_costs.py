@@ -14,7 +14,7 @@ from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 from scripts.pages import costs
 from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.named_stack import NamedStack
 
 MAX_MONITORING_DOLLARS_PER_MONTH = 4.0
 """The most that monitoring three members may cost with the default settings."""
@@ -91,8 +91,8 @@ def test_metric_filter_has_no_default_value() -> None:
 def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stack = FakeStack(settings={"Tls": "on"})
-    stack.create_cluster(3)
+    stack = NamedStack(settings={"Tls": "on"})
+    stack.resize(3)
     requests: Counter[str] = Counter()
     for name in (
         "read_state",
@@ -101,6 +101,7 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
         "find_newest_snapshot",
         "read_pki_object",
         "read_health_history",
+        "read_publication",
     ):
         real = getattr(FakeBucket, name)
 
