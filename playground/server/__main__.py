@@ -40,6 +40,7 @@ from playground.server import (
     alarms,
     ec2,
     hooks,
+    iam_tags,
     lambda_quotas,
     omissions,
     parts,
@@ -101,6 +102,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.enforce_kms_key_state()
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
+    iam_tags.patch_responses_to_escape_tags()
     omissions.patch_responses_to_omit_empty_fields(control_dir)
     for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
         with parts.request_scope(parts.get_account_id(), region):

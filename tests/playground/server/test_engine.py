@@ -659,6 +659,9 @@ def test_a_stack_keeps_its_service_role_and_shows_it(cloud: StackClient) -> None
         statement = {"Effect": "Allow", "Principal": trusted, "Action": "sts:AssumeRole"}
         policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
         roles[service] = iam.create_role(RoleName=service, AssumeRolePolicyDocument=policy)["Role"]["Arn"]
+    tags = [{"Key": "team", "Value": '<&"'}]  # ministack's own response would be malformed XML.
+    iam.tag_role(RoleName="ec2", Tags=tags)
+    assert iam.get_role(RoleName="ec2")["Role"]["Tags"] == iam.list_role_tags(RoleName="ec2")["Tags"] == tags
     assert cloud.create("roled", template) == "CREATE_COMPLETE"
     assert "RoleARN" not in (cloud.playground.describe_stack("roled") or {})
 
