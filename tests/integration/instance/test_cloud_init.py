@@ -462,9 +462,11 @@ def test_etcd_uses_a_data_volume_and_does_not_start_if_the_volume_is_emptied(
 
 
 VOLUME_SCRIPT = b"""\
+#cloud-boothook
 #!/bin/sh
+! grep -qs ^/volume /etc/fstab || exit 0
 mkdir -p /volume /var/lib/etcd
-echo '/volume /var/lib/etcd none bind,nofail 0 0' >>/etc/fstab
+echo '/volume /var/lib/etcd ext4 bind,nofail 0 0' >>/etc/fstab
 systemctl daemon-reload && mount /var/lib/etcd
 """
 
