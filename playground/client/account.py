@@ -37,7 +37,8 @@ DEFAULT_PORT = 4566
 DEFAULT_REGION = "us-east-1"
 DEFAULT_SUBNET_COUNT = 3
 """The number of subnets in a default VPC."""
-PACKAGES_BUCKET = "packages"
+PACKAGES_BUCKET = "aws-sam-cli-managed-default-packages"
+"""The name matches that of sam's own bucket, which the default service role may read."""
 """The bucket to which `Account.package` uploads."""
 SAM_TIMEOUT_SECONDS = 1200.0
 """How long one sam command may take."""

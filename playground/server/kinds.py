@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import Protocol
+from urllib.parse import urlparse
 
 from playground.server import parts
 from playground.server.graph import CancellationToken
@@ -365,7 +366,7 @@ class AuthorizingHandler(ResourceHandler):
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
         """Update the resource, or raise Failed if the credentials do not allow it."""
-        self._authorize(request, "update", old["PhysicalResourceId"])
+        self._authorize(request, "update", old["PhysicalResourceId"], old_properties)
         return self._handler.update(request, old, old_properties)
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
@@ -373,7 +374,9 @@ class AuthorizingHandler(ResourceHandler):
         self._authorize(request, "delete", physical)
         self._handler.delete(request, physical)
 
-    def _authorize(self, request: ResourceRequest, operation: str, physical_id: str) -> None:
+    def _authorize(
+        self, request: ResourceRequest, operation: str, physical_id: str, old_properties: Record | None = None
+    ) -> None:
         """Raise Failed if CloudFormation's credentials do not allow this operation on the resource."""
         string_properties = {
             name: value for name, value in request.properties.items() if isinstance(value, str)
@@ -390,8 +393,23 @@ class AuthorizingHandler(ResourceHandler):
         }
         if "KeyPolicy" in request.properties:
             names["KeyPolicy"] = json.dumps(request.properties["KeyPolicy"])
+        if operation != "delete" and (upload := _find_upload_to_read(request, old_properties or {})):
+            names["upload"] = upload
         if reason := self._check_permissions(request.stack.record, request.type, operation, names):
             raise Failed(reason)
+
+
+def _find_upload_to_read(request: ResourceRequest, old_properties: Record) -> str:
+    """Return the template or the package that an operation reads from S3, as ``bucket/key``, or an empty string.
+
+    CloudFormation reads a nested stack's template for each update, and a package only if its location has changed.
+    """
+    if request.type == STACK_TYPE:
+        return urlparse(request.properties.get("TemplateURL", "")).path.lstrip("/")
+    name = {"AWS::Lambda::Function": "Code", "AWS::Lambda::LayerVersion": "Content"}.get(request.type, "")
+    package = request.properties.get(name, {})
+    is_new = "S3Key" in package and package != old_properties.get(name)
+    return f"{package['S3Bucket']}/{package['S3Key']}" if is_new else ""
 
 
 class HandlerRegistry:

@@ -31,6 +31,7 @@ EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired" 
 REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").read_text(encoding="utf-8"))
 """The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
+READ_UPLOAD_ACTION = "s3:GetObject"
 EC2_ARN_TYPES = {
     "AWS::EC2::Instance": "instance",
     "AWS::EC2::NetworkInterface": "network-interface",
@@ -93,7 +94,8 @@ def find_resource_permission_error(
 
     Return an empty string if the operation is allowed. If the stack has a service role, the role's policies are
     evaluated. Otherwise, the operation is allowed until the caller's session expires. ``names`` contains the
-    resource's string properties, its ``name``, its tags as condition keys, and the policy of a KMS key.
+    resource's string properties, its ``name``, its tags as condition keys, the policy of a KMS key, and the
+    ``upload`` that the operation reads from S3.
     """
     root_stack = _find_stack_record(str(stack.get("RootId", stack["StackId"]))) or stack
     service = resource_type.split("::")[1] if resource_type.startswith("AWS::") else "Lambda"
@@ -127,12 +129,25 @@ def find_resource_permission_error(
         decision = evaluator.evaluate(call, policies).decision
         if decision == "ImplicitDeny" and "KeyPolicy" in names and action != "kms:CreateKey":
             decision = _evaluate_key_policy_without_delegation(names, call, role)
+        if decision != "Allow" and action == READ_UPLOAD_ACTION:
+            return _format_upload_denial(resource_type, names["upload"])
         if decision != "Allow":
             return (
                 f"User: {principal_arn} is not authorized to perform: {action} on resource: {resource} because no"
                 f" identity-based policy allows the {action} action (Service: {service}, Status Code: 403)"
             )
     return ""
+
+
+def _format_upload_denial(resource_type: str, upload: str) -> str:
+    """Return the message of CloudFormation or Lambda for a template or a package that the role may not read."""
+    if resource_type == NESTED_STACK_TYPE:
+        return "S3 error: Access Denied"
+    return (
+        "Your access has been denied by S3, please make sure your request credentials have permission to GetObject"
+        f" for {upload}. S3 Error Code: AccessDenied. S3 Error Message: Access Denied (Service: Lambda, Status Code:"
+        " 403)"
+    )
 
 
 def _evaluate_key_policy_without_delegation(names: Mapping[str, str], call: Any, role: str) -> str:
@@ -181,6 +196,8 @@ def _list_permissions_for_resource_operation(
         yield action, resource, {}
     if operation == "delete":
         return
+    if "upload" in names:
+        yield READ_UPLOAD_ACTION, f"arn:aws:s3:::{names['upload']}", {}
     if resource_type == FUNCTION_TYPE:
         yield "iam:PassRole", names["Role"], {"iam:passedtoservice": "lambda.amazonaws.com"}
     if resource_type == NESTED_STACK_TYPE:

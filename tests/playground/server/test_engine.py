@@ -812,6 +812,31 @@ Resources:
     assert _fails_without_permission(cloud, template, "ec2:DescribeImages", "*")
 
 
+@pytest.mark.parametrize(
+    ("name", "reason"), [("nested", "S3 error: Access Denied"), ("layer", "GetObject for layer/upload.")]
+)
+def test_service_role_must_be_allowed_to_read_an_upload(cloud: StackClient, name: str, reason: str) -> None:
+    """https://github.com/data-dot-all/dataall/issues/625."""
+    s3, role = cloud.playground.client("s3"), cloud.playground.create_admin_role_for_cloudformation(name)
+    s3.create_bucket(Bucket=name)
+    s3.put_object(Bucket=name, Key="upload", Body="Resources: {Log: {Type: AWS::Logs::LogGroup}}")
+    denied = {"Effect": "Deny", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{name}/upload"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [denied]})
+    cloud.playground.client("iam").put_role_policy(RoleName=name, PolicyName="less", PolicyDocument=policy)
+    resource_type, properties = {
+        "nested": (
+            "AWS::CloudFormation::Stack",
+            {"TemplateURL": f"{cloud.playground.endpoint}/{name}/upload"},
+        ),
+        "layer": ("AWS::Lambda::LayerVersion", {"Content": {"S3Bucket": name, "S3Key": "upload"}}),
+    }[name]
+    template = json.dumps({"Resources": {"Reader": {"Type": resource_type, "Properties": properties}}})
+    cloud.cloudformation.create_stack(StackName=f"reads-{name}", TemplateBody=template, RoleARN=role)
+    assert cloud.playground.wait_for_stack_operation(f"reads-{name}") == "ROLLBACK_COMPLETE"
+    assert reason in cloud.playground.get_failure_reason(f"reads-{name}")
+    cloud.delete(f"reads-{name}")
+
+
 def _fails_without_permission(
     cloud: StackClient, template: str, action: str, resource: str, condition: Any = None
 ) -> bool:

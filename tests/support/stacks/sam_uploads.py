@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from playground.client.account import Account
+from playground.client.account import PACKAGES_BUCKET, Account
 
 
 def list_uploaded_objects(playground: Account) -> set[str]:
     """Return all objects in sam's buckets, as ``bucket/key``."""
     s3 = playground.client("s3")
-    buckets = [bucket["Name"] for bucket in s3.list_buckets()["Buckets"] if "sam-cli" in bucket["Name"]]
+    names = {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]} - {PACKAGES_BUCKET}
+    buckets = [name for name in names if "sam-cli" in name]
     return {
         f"{name}/{uploaded_object['Key']}"
         for name in buckets
