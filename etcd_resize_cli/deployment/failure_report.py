@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
+from etcd_resize_cli.cloud.roles import BOUNDARY_PARAMETER, parse_role_prefix
 from etcd_resize_cli.cloud.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
@@ -61,6 +62,17 @@ def describe_disabled_rollback(stack: Stack) -> str:
     return (
         "The last update had its rollback disabled, so it is half done. To roll it back, run aws cloudformation"
         f" rollback-stack --stack-name {stack.name}"
+    )
+
+
+def describe_missing_boundary(stack: Stack) -> str:
+    """Return a sentence if a stack lacks the boundary that its service role requires, or else an empty string."""
+    role = stack.options.get("RoleARN", "")
+    if parse_role_prefix(role) is None or stack.parameters.get(BOUNDARY_PARAMETER) != "":
+        return ""
+    return (
+        f"The parameter {BOUNDARY_PARAMETER} is missing. Without it, the service role {role.rpartition('/')[2]} cannot"
+        " create or change the roles of the stack's functions."
     )
 
 

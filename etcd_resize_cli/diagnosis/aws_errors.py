@@ -77,6 +77,21 @@ AWS_ERROR_ADVICE = (
         " this stack. Delete the stack, and choose a shorter name.",
     ),
     Advice(
+        (
+            "role/etcd-resize…no identity-based policy allows the iam:CreateRole action",
+            "role/etcd-resize…no identity-based policy allows the iam:AttachRolePolicy action",
+        ),
+        "The service role creates only roles with its permissions boundary, so check whether the stack's parameter"
+        " `PermissionsBoundary` is missing. After a failed first deploy, `etcd-resize deploy` adds it. With `sam`,"
+        " run `etcd-resize delete`, and take the parameters from `etcd-resize samconfig`. If the stack has the"
+        " boundary already, check that its name begins with the role's prefix, and run `etcd-resize role`.",
+    ),
+    Advice(
+        ("S3 error: Access Denied", "Your access has been denied by S3"),
+        "The service role may not read the uploaded templates or code. Upload them to the place that `etcd-resize"
+        " samconfig` prints, or [name your own bucket](security.md#extend-the-service-role) in the role.",
+    ),
+    Advice(
         ("role/etcd-resize/",),
         "The service role lacks a permission. Run `etcd-resize role`, and repeat the change. If the role was up"
         " to date, allow it the action that the message names, in its policies and in your service control"
@@ -87,8 +102,8 @@ AWS_ERROR_ADVICE = (
         ("role/etcd-resize-…/AWSCloudFormation",),
         "A [service role with a prefix](security.md#a-service-role-for-one-prefix) reaches only the resources of its"
         " own stacks. Check that the stack's name begins with the prefix, and that `RolePrefix` and"
-        " `PermissionsBoundary` have the values that `etcd-resize vpc` prints. If they do, run `etcd-resize role`,"
-        " and repeat the change.",
+        " `PermissionsBoundary` have the values that `etcd-resize samconfig` prints. If they do, run"
+        " `etcd-resize role`, and repeat the change.",
     ),
     Advice(
         ("security token included in the request is expired",),

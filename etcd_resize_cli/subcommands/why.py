@@ -29,6 +29,8 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
     print(report, *format_reading_hints(report), sep="\n")
+    if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
+        print(boundary_notice)
     if rollback_advice := failure_report.describe_disabled_rollback(stack):
         print(rollback_advice)
     if not stack.was_created and (

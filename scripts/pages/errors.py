@@ -37,8 +37,8 @@ check it has skipped.
 | Would the parameter `Domain` hide other DNS names in the VPC? | If so, `deploy` refuses the change. |
 | Does the image fit into `VolumeSize`? | If not, new members get a larger volume. |
 
-`sam` does not run these checks. If you create a stack with `sam`, `etcd-resize vpc` prints the same problems as \
-warnings.
+`sam` does not run these checks. If you create a stack with `sam`, `etcd-resize samconfig` prints the same \
+problems as warnings.
 
 ## AWS error messages
 

@@ -88,6 +88,16 @@ def test_aws_error_messages_have_advice(message: str, expected: str) -> None:
     assert expected in look_up_remedy(message).remedy
 
 
+@pytest.mark.parametrize("role", ["etcd-resize", "etcd-resize-orders"])
+def test_denied_creation_of_a_role_names_the_boundary_and_does_not_demand_a_new_role(role: str) -> None:
+    problem = look_up_remedy(
+        f"User: arn:aws:sts::1:assumed-role/{role}/AWSCloudFormation is not authorized to perform: iam:CreateRole on"
+        " resource: arn:aws:iam::1:role/a because no identity-based policy allows the iam:CreateRole action"
+    )
+    assert "PermissionsBoundary is missing" in problem.remedy
+    assert not problem.command
+
+
 def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
     expired_message = "The security token included in the request is expired (Service: Ec2, Status Code: 403)"
     assert "run etcd-resize role, and repeat the change" in look_up_remedy(expired_message).remedy
