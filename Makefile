@@ -69,7 +69,10 @@ kubernetes: .tools/kubernetes/stamp ## download kube-apiserver and kubeadm for t
 .PHONY: vault
 vault: .tools/vault/stamp ## download Vault for the tests, if micromamba is installed
 
-.tools/terraform/stamp .tools/kubernetes/stamp .tools/vault/stamp: scripts/tools/conda.sh
+.PHONY: actionlint
+actionlint: .tools/actionlint/stamp ## download the linter for the manual's example of a pipeline, if micromamba is installed
+
+.tools/terraform/stamp .tools/kubernetes/stamp .tools/vault/stamp .tools/actionlint/stamp: scripts/tools/conda.sh
 	@sh $< $(notdir $(@D))
 
 .PHONY: client-libraries
@@ -217,7 +220,7 @@ test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and 
 
 .PHONY: test-ci
 test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes actionlint
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
 
@@ -271,7 +274,7 @@ build: .tools/sam/stamp ## build the functions and layers for sam deploy, and in
 	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
 	@output=$$($(SAM) build --build-dir $(BUILD_DIR) 2>&1) || { echo "$$output"; exit 1; }
 	@$(PREPACK) $(BUILD_DIR)/template.yaml
-	@echo "build: ready. Create or update the cluster with sam deploy, as docs/guides/deployment-tools.md says."
+	@echo "build: ready. Create or update the cluster with sam deploy, as CONTRIBUTING.md says."
 
 .PHONY: release
 release: .venv/stamp ## write the release files into build; they create a cluster without this repository

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -13,39 +14,58 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
+from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
 PAGE = read_command_blocks("docs/guides/pipelines.md")
 (PREVIEW_COMMANDS,), (DEPLOY_COMMANDS,) = PAGE["Preview a change"], PAGE["Deploy and wait for health"]
 (RESIZE_COMMANDS,) = PAGE["Change the cluster by hand"]
-(ENVIRONMENTS,) = read_code_samples("docs/guides/pipelines.md", "toml")
-NETWORK_PLACEHOLDER = "VpcId=… SubnetIds=… ClientCidr=… RouteTableIds=… PermissionsBoundary=…"
+(ROLE_COMMANDS,), (SAVE_COMMANDS,) = PAGE["Create the role and the policy"], PAGE["Describe the environments"]
+(SAMPLE,) = read_code_samples("docs/guides/pipelines.md", "toml")
+PIPELINE_ROLE = "pipeline"
+
+
+def sign_in_as_pipeline(playground: Playground, desk: DocShell) -> None:
+    """Create the guide's service role as an administrator, and run all further commands under the printed policy."""
+    desk.run_verbatim(ROLE_COMMANDS)
+    create_role(playground, PIPELINE_ROLE, json.loads((desk.folder / "payments-deploy.json").read_bytes()))
+    desk.run_and_keep_environment([f"export AWS_SESSION_TOKEN=role/{PIPELINE_ROLE}"])
 
 
 def add_environments(desk: DocShell) -> Path:
-    """Append the guide's environments to the clone's samconfig.toml, as the guide says, and return that file."""
-    role = desk.run_commands(["etcd-resize role 2>/dev/null"]).split()[-1]
-    network = desk.run_commands(["etcd-resize vpc 2>/dev/null"]).strip()
-    # This adds the playground's version of etcd, and short timeouts.
-    additions = desk.build_substitutions()[" $(etcd-resize vpc"].removesuffix("$(etcd-resize vpc")
-    text = ENVIRONMENTS.replace(NETWORK_PLACEHOLDER, f"{network}{additions}")
+    """Save the guide's environments in samconfig.toml, compare them with its sample, and return the file."""
+    desk.run_verbatim(SAVE_COMMANDS)
     file = desk.folder / "samconfig.toml"
-    with file.open("a", encoding="utf-8") as stream:
-        stream.write("\n" + text.replace("arn:aws:iam::123456789012:role/etcd-resize", role))
+    (options,) = re.findall(r".*EtcdOptions.*\n", SAMPLE)
+    text = file.read_text(encoding="utf-8").removesuffix("]\n") + options + "]\n"
+    sample = re.escape(SAMPLE.replace("123456789012", "000000000000")).replace("…", '[^"]+')
+    assert re.search(sample, text), text
+    file.write_text(text, encoding="utf-8")
+    desk.add_playground_parameters()
     return file
 
 
+@pytest.mark.usefixtures("without_endpoint")
 def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_resize(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+    playground: Playground, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    staging, prod = new_world(playground, "etcd-staging"), new_world(playground, "etcd-prod")
+    first, staging, prod = (
+        SameNameWorld(playground, name) for name in ("etcd", "payments-staging", "payments-prod")
+    )
+    for world in (first, staging, prod):
+        request.addfinalizer(world.tear_down)
+    # The account already has the default role and the stack of the README.
+    DocShell(first, tmp_path / "first").deploy(
+        ["sam deploy $(etcd-resize role) --parameter-overrides ClusterSize=1 $(etcd-resize vpc)"]
+    )
     desk = DocShell(prod, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    sign_in_as_pipeline(playground, desk)
     file = add_environments(desk)
-    for stage, members in (("staging", "staging-1"), ("prod", "prod-1, prod-2, prod-3")):
-        assert f"joining: {members}\n" in desk.run_commands([f"STAGE={stage}", *PREVIEW_COMMANDS])
-        assert f"etcd-{stage} is fine" in desk.run_commands([f"STAGE={stage}", *DEPLOY_COMMANDS])
-        desk.use_policy("deploy")  # This policy covers only the stack of production.
+    for stage in ("staging", "prod"):
+        assert "joining: etcd-1, etcd-2, etcd-3\n" in desk.run_verbatim([f"STAGE={stage}", *PREVIEW_COMMANDS])
+        assert f"payments-{stage} is fine" in desk.run_verbatim([f"STAGE={stage}", *DEPLOY_COMMANDS])
     assert playground.get_stack_parameters(prod.stack)["EtcdOptions"] == "max-txn-ops=256 metrics=extensive"
     preview = ["STAGE=prod", *PREVIEW_COMMANDS]
     unchanged = desk.run_commands(preview)
@@ -55,7 +75,7 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
     staging_machines, committed = staging.fingerprint_machines(), file.read_text(encoding="utf-8")
     printed = desk.deploy(RESIZE_COMMANDS, {"resize 5": "resize 4"})
     assert file.read_text(encoding="utf-8") == committed
-    assert "leaving: prod-4\n" in desk.run_commands(preview)
+    assert "leaving: etcd-4\n" in desk.run_commands(preview)
 
     (line,) = re.findall(r"^parameter_overrides = .*", printed, re.MULTILINE)
     committed = committed[: committed.rindex("parameter_overrides")] + line
@@ -64,9 +84,26 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
     assert "4 of 4 members are healthy" in desk.run_commands(["STAGE=prod", *DEPLOY_COMMANDS])
 
     file.write_text(committed.replace("ClusterSize=4", "ClusterSize=4 Members=green"), encoding="utf-8")
-    assert "replaced: prod-1, prod-2, prod-3, prod-4\n" in desk.run_commands(preview)
+    assert "replaced: etcd-1, etcd-2, etcd-3, etcd-4\n" in desk.run_commands(preview)
     assert (playground.get_stack_parameters(prod.stack), prod.fingerprint_machines()) == before
     assert staging.fingerprint_machines() == staging_machines
+    assert read_denials(playground, PIPELINE_ROLE) == []
+
+
+def test_status_names_a_missing_boundary_and_samconfig_supplies_it(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "unbounded")
+    desk = DocShell(world, tmp_path / "desk")
+    desk.run_commands(["! sam deploy $(etcd-resize role) --parameter-overrides ClusterSize=1 …"])
+    assert world.status == "ROLLBACK_COMPLETE"
+    for command in ("! etcd-resize status", "etcd-resize why"):
+        printed = desk.run_commands([command])
+        assert "The parameter PermissionsBoundary is missing" in printed
+        assert "lacks a permission" not in printed
+    desk.run_commands(["etcd-resize delete --yes", "etcd-resize samconfig --save"])
+    desk.add_playground_parameters()
+    desk.deploy(["sed -i s/ClusterSize=3/ClusterSize=1/ samconfig.toml", "sam deploy"])
 
 
 def test_status_prints_the_way_out_of_an_update_without_a_rollback(

@@ -112,6 +112,18 @@ class DocShell:
         """
         return self._run_script(self._build_script(lines, replacements), answers)
 
+    def run_verbatim(self, lines: Sequence[str]) -> str:
+        """Run these lines without any substitution, assert that they succeed, and return their output."""
+        return self._run_script("\n".join(lines))
+
+    def add_playground_parameters(self) -> None:
+        """Add the playground's etcd and short timeouts to each list in samconfig.toml that sets three members."""
+        file, size = self._folder / "samconfig.toml", '"ClusterSize=3",'
+        additions = self.build_substitutions()[VPC_COMMAND].removesuffix(VPC_COMMAND).strip()
+        text = file.read_text(encoding="utf-8")
+        assert size in text
+        file.write_text(text.replace(size, f'{size} "{additions}",'), encoding="utf-8")
+
     def _build_script(self, lines: Sequence[str], replacements: Mapping[str, str] | None) -> str:
         """Join the lines into a script, replace its placeholders, and point the command to this stack."""
         script = "\n".join(lines)

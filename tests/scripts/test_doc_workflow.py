@@ -1,0 +1,29 @@
+"""Check the workflow for GitHub Actions in the guide on pipelines. tests/stack/test_pipeline.py runs its commands."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+
+import pytest
+
+from playground.host.tools import TOOLS_DIR
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+
+PAGE = read_command_blocks("docs/guides/pipelines.md")
+(WORKFLOW,) = read_code_samples("docs/guides/pipelines.md", "yaml")
+
+
+def test_workflow_has_the_commands_of_the_guide() -> None:
+    (preview,), (deploy,) = PAGE["Preview a change"], PAGE["Deploy and wait for health"]
+    lines = (line.strip() for line in WORKFLOW.splitlines())
+    assert [line for line in lines if line.startswith(("sam ", "etcd-resize "))] == [*preview, *deploy]
+
+
+@pytest.mark.ci
+def test_actionlint_accepts_the_workflow() -> None:
+    linter = shutil.which("actionlint", path=TOOLS_DIR / "actionlint/bin") or shutil.which("actionlint")
+    if not linter:
+        pytest.skip("actionlint is missing: install micromamba, and run make actionlint")
+    result = subprocess.run([linter, "-"], input=WORKFLOW, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
