@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from playground.client.local import Playground
-from playground.host.tools import TOOLS_DIR, find_sam
+from playground.host.tools import TOOLS_DIR, find_sam, find_uv
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from scripts.interface import files
@@ -26,12 +27,16 @@ NewWorld = Callable[[Playground, str], World]
 
 PAGE = read_command_blocks("README.md")
 TOOLS_PAGE = read_command_blocks("docs/guides/deployment-tools.md")
-(BUILD_AND_DEPLOY_COMMANDS,) = TOOLS_PAGE["sam"]
-(SAMCONFIG_LINES,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
-((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = TOOLS_PAGE["Install sam with make"]
+INSTALL_STEP, ROLE_STEP, SAVE_STEP, CREATE_STEP, RESIZE_STEP, STATUS_STEP = PAGE[
+    "Create and resize a cluster"
+]
+SAVE_OUTPUT, CREATE_OUTPUT, RESIZE_OUTPUT, STATUS_OUTPUT, _ = read_code_samples("README.md", "text")
+((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = read_command_blocks("CONTRIBUTING.md")[
+    "Deploy with the clone's own sam"
+]
 (((BUILD_EXAMPLE_COMMAND, *_),)) = read_command_blocks("examples/README.md")["Without TLS"]
-(RESIZE_COMMANDS,), (DELETE_COMMANDS,) = PAGE["Resize the cluster"], PAGE["Delete the cluster"]
-HEALTH_COMMANDS, CONNECT_COMMANDS = PAGE["Check the cluster"]
+(RESIZE_COMMANDS,), (DELETE_COMMANDS,) = TOOLS_PAGE["sam"], PAGE["Delete the cluster"]
+(CONNECT_COMMANDS,) = PAGE["Check the cluster"]
 (PREVIEW_COMMANDS,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
 (STACK_OPTIONS_COMMANDS,) = TOOLS_PAGE["Tags and other stack options"]
 REDEPLOY_COMMANDS = read_commands_inline("docs/reference/parameters.md", "sam deploy --parameter-overrides")
@@ -56,23 +61,31 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
 ) -> None:
     world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
-    remove_uv_from_path(desk)
-    write_readme_settings(desk)  # Only `etcd-resize role` needs an administrator.
-    assert_nothing_is_deployed(world, desk, "sam deploy --config-env prod")
+    file = desk.folder / "samconfig.toml"
+    activate_new_python_environment(desk, tmp_path / "python")
+    desk.run_verbatim([*INSTALL_STEP, *ROLE_STEP])
+    assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
+    desk.use_policy("deploy")  # Only `etcd-resize role` needs an administrator.
+    assert_output_matches(desk.run_verbatim(SAVE_STEP), SAVE_OUTPUT)
+    desk.add_playground_parameters()
+    assert_nothing_is_deployed(world, desk, "sam deploy")
 
-    desk.use_policy("deploy").deploy(BUILD_AND_DEPLOY_COMMANDS)
+    assert_output_matches(desk.run_verbatim(CREATE_STEP), CREATE_OUTPUT)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
-    assert UP_TO_DATE_MESSAGE in desk.run_commands(["sam deploy --config-env prod --tags team=databases"])
-    planned = desk.run_commands(PREVIEW_COMMANDS, {"resize 5": "resize 2"})
-    assert "joining: etcd-2\n" in planned
+    desk.run_commands(["etcd-resize samconfig --save --config-env again --stack etcd"])
+    assert UP_TO_DATE_MESSAGE in desk.run_commands(["sam deploy --config-env again"])
+    assert "joining: etcd-4, etcd-5\n" in desk.run_commands(PREVIEW_COMMANDS)
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
-        "neither another deployment nor a dry run changes anything"
+        "neither an environment for the existing stack nor a dry run changes anything"
     )
-    desk.deploy(RESIZE_COMMANDS, {"ClusterSize=5": "ClusterSize=2"})
-    assert read_tag_names(playground) == {"team"}
+    file.write_text(
+        file.read_text(encoding="utf-8").replace("ClusterSize=3", "ClusterSize=5"), encoding="utf-8"
+    )
+    assert_output_matches(desk.run_verbatim(RESIZE_STEP), RESIZE_OUTPUT)
+    assert_output_matches(desk.run_verbatim(STATUS_STEP), STATUS_OUTPUT)
 
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
@@ -81,8 +94,6 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "the build of an example does not replace the cluster"
     )
-    assert world.list_member_names() == ["etcd-1", "etcd-2"]
-    assert desk.run_commands(HEALTH_COMMANDS).startswith("etcd is fine: 2 of 2 members are healthy.\n")
     desk.run_and_keep_environment(CONNECT_COMMANDS)
     assert_bundle_is_private(desk.config_folder)
     assert "pem" not in desk.run_commands(["git status --short"]), "nobody may commit a client's private key"
@@ -178,24 +189,18 @@ def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     )
 
 
-def remove_uv_from_path(desk: DocShell) -> None:
-    """Remove each folder that contains uv from the shell's PATH."""
-    folders = desk.run_commands(['printf %s "$PATH"']).split(os.pathsep)
-    path = os.pathsep.join(folder for folder in folders if not shutil.which("uv", path=folder))
-    desk.run_and_keep_environment([f"export PATH={shlex.quote(path)} UV="])
+def activate_new_python_environment(desk: DocShell, folder: Path) -> None:
+    """Put a Python environment that has only pip on the shell's PATH, and remove each folder that contains uv."""
+    subprocess.run([find_uv(), "venv", "--quiet", "--seed", "--python", sys.executable, folder], check=True)
+    entries = desk.run_commands(['printf %s "$PATH"']).split(os.pathsep)
+    path = [str(folder / "bin"), *(entry for entry in entries if not shutil.which("uv", path=entry))]
+    desk.run_and_keep_environment([f"export PATH={shlex.quote(os.pathsep.join(path))} UV="])
 
 
-def write_readme_settings(desk: DocShell) -> None:
-    """Append the README's lines to samconfig.toml, with the values for this account, and a second environment."""
-    role_arn = desk.run_commands(["etcd-resize role 2>/dev/null"]).split()[-1]
-    parameters = desk.run_commands(["echo $(etcd-resize vpc 2>/dev/null)"]).strip()
-    assert {"VpcId", "SubnetIds", "ClientCidr", "PermissionsBoundary"} <= (
-        set(re.findall(r"(\w+)=", parameters)) & set(re.findall(r"(\w+)=…", SAMCONFIG_LINES))
-    )
-    lines = re.sub(r"arn:[^\"]+", role_arn, SAMCONFIG_LINES)
-    lines = re.sub(r"ClusterSize=3 .*…", f"ClusterSize=1 {parameters}", lines)
-    with (desk.folder / "samconfig.toml").open("a", encoding="utf-8") as config:
-        config.write(lines + PROD_ENVIRONMENT)
+def assert_output_matches(output: str, sample: str) -> None:
+    """Assert that the output has the lines of the README's sample, except those that are shortened."""
+    lines = [line for line in sample.splitlines() if "…" not in line]
+    assert [line for line in lines if " ".join(line.split()) not in " ".join(output.split())] == [], output
 
 
 def read_tag_names(playground: Playground) -> set[str]:

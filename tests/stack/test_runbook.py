@@ -55,7 +55,7 @@ PAGE = {
         "Replace dead members automatically"
     ],
 }
-((*_, DEPLOY_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")["Install sam with make"]
+((*_, DEPLOY_COMMAND),) = read_command_blocks("CONTRIBUTING.md")["Deploy with the clone's own sam"]
 (CREATE_STAGING_COMMAND,) = read_commands_inline("docs/guides/production.md", "etcd-resize deploy --stack")
 LOGS_COMMANDS = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
 (MAINTENANCE_LOG_COMMAND,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")
@@ -121,7 +121,7 @@ def world(playground: Playground) -> Iterator[SameNameWorld]:
 
 @pytest.fixture(scope="module", autouse=True)
 def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocShell:
-    """Create a cluster of three with the README's command. Each test leaves it healthy."""
+    """Create a cluster of three with sam. Each test leaves it healthy."""
     created = DocShell(world, tmp_path_factory.mktemp("desk"))
     # SnapshotCheck verifies the archive's SHA-256, which differs from the official one here.
     etcd = (

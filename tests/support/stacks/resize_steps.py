@@ -21,7 +21,7 @@ PUBLISH_RETRY_SECONDS = 7.0
 A new member may lose its first announcement while it applies the leader's snapshot. Until the next one, it does not
 respond, and logs ``failed to publish local member``.
 """
-(RESIZE_COMMANDS,) = read_command_blocks("README.md")["Resize the cluster"]
+(RESIZE_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["sam"]
 
 
 def create_and_verify(world: World, version: str, **parameters: str) -> None:
