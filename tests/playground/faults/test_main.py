@@ -1,4 +1,4 @@
-"""Run a sample of the fault scenarios in CI. `make faults` runs all of them."""
+"""Run a sample of the fault scenarios. `make faults` runs all of them."""
 
 from __future__ import annotations
 
@@ -25,10 +25,18 @@ SAMPLE_FAULTS = (
     "EC2 refuses the protection",
     "certificates are renewed ten times",
 )
+CI_FAULT_COUNT = 2
+"""The number of faults, counted from the first, that run in CI."""
 
 
-@pytest.mark.ci
-def test_a_resize_survives_one_fault_of_each_kind(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "faults",
+    [
+        pytest.param(SAMPLE_FAULTS[:CI_FAULT_COUNT], marks=pytest.mark.ci, id="first"),
+        pytest.param(SAMPLE_FAULTS[CI_FAULT_COUNT:], marks=pytest.mark.long, id="others"),
+    ],
+)
+def test_a_resize_survives_one_fault_of_each_kind(faults: tuple[str, ...], tmp_path: Path) -> None:
     """The faults are selected with the option that docs/contributing/promises.md documents."""
     try:
         tools.find_etcd()
@@ -41,7 +49,7 @@ def test_a_resize_survives_one_fault_of_each_kind(tmp_path: Path) -> None:
     status = main(
         [
             select_option,
-            *SAMPLE_FAULTS,
+            *faults,
             *path_options,
             "--network",
             FAULTS_NETWORK,
@@ -51,8 +59,8 @@ def test_a_resize_survives_one_fault_of_each_kind(tmp_path: Path) -> None:
     )
     report = json.loads(result.read_text())
     rows = report["faults"]
-    assert sorted(row["name"] for row in rows) == sorted(SAMPLE_FAULTS)
+    assert sorted(row["name"] for row in rows) == sorted(faults)
     assert {row["name"]: row["problems"] for row in rows if not row["held"]} == {}
-    assert [row["lost"] for row in rows] == [0] * len(SAMPLE_FAULTS)
+    assert [row["lost"] for row in rows] == [0] * len(faults)
     assert all(row["acked"] > 0 for row in rows)
-    assert (status, report["held"], report["skipped"]) == (0, len(SAMPLE_FAULTS), 0)
+    assert (status, report["held"], report["skipped"]) == (0, len(faults), 0)
