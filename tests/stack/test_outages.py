@@ -269,6 +269,32 @@ def test_each_alarm_has_an_outage_scenario() -> None:
     assert set(alarms) == {alarm for names, _ in OUTAGE_SCENARIOS.values() for alarm in names.split()}
 
 
+@pytest.mark.ci
+def test_restart_and_disconnect_restart_working_members_without_a_failed_write(night: OnCallSession) -> None:
+    def run_and_list_restarted_members(command: str) -> list[str]:
+        before = night.world.fingerprint_machines()
+        night.desk.run_commands([command])
+        night.world.wait_for_healthy_voters(3)
+        return sorted(name for name, now in night.world.fingerprint_machines().items() if now != before[name])
+
+    night.desk.run_commands(["etcd-resize client add orders"])
+    with night.world.write_in_background_and_verify():
+        assert run_and_list_restarted_members("etcd-resize restart night-1") == ["night-1"]
+        restarted = run_and_list_restarted_members("etcd-resize client revoke orders --disconnect")
+        assert restarted == ["night-1", "night-2", "night-3"]
+
+
+@pytest.mark.ci
+def test_compaction_discards_the_history_and_keeps_the_newest_value(night: OnCallSession) -> None:
+    written = json.loads(night.desk.run_commands(["etcdctl put compacted old --write-out=json"]))
+    read_old_value = f"etcdctl get compacted --print-value-only --rev={written['header']['revision']}"
+    night.desk.run_commands(["etcdctl put compacted new"])
+    assert night.desk.run_commands([read_old_value]) == "old\n"
+    night.desk.run_commands(["etcd-resize defragment --compact"], answers="night\n")
+    assert "required revision has been compacted" in night.desk.run_commands([f"! {read_old_value}"])
+    assert night.desk.run_commands(["etcdctl get compacted --print-value-only"]) == "new\n"
+
+
 @pytest.mark.parametrize(
     "cause",
     [
