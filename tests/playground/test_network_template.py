@@ -12,7 +12,7 @@ from playground.host.tools import ROOT
 from playground.load.world import World
 from tests.playground.stack_client import StackClient
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack]
+pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 TEMPLATE = (ROOT / "network.yaml").read_text(encoding="utf-8")
 

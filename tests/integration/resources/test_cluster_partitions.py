@@ -41,7 +41,7 @@ from tests.support.fakes.cloudformation import get_entry_address, get_entry_inst
 from tests.support.processes.etcd import read_cluster_view, require_etcd
 from tests.support.processes.process_stack import ProcessStack, create_services_with_fake_aws
 
-pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
 
 T = TypeVar("T")
 CLONE_NEWNET = 0x40000000
@@ -271,7 +271,6 @@ def apart(stack: NamespacedStack) -> Iterator[NamespacedStack]:
     assert stack.find_lost_writes() == []
 
 
-@pytest.mark.long
 def test_partitioned_leader_is_succeeded_and_later_rejoins(apart: NamespacedStack) -> None:
     apart.health_timeout = 2.0
     old = apart.wait_for_leader()
@@ -282,7 +281,6 @@ def test_partitioned_leader_is_succeeded_and_later_rejoins(apart: NamespacedStac
     assert "is not healthy" in apart.deploy(4).reason
 
 
-@pytest.mark.long
 def test_a_function_that_is_cut_off_changes_nothing(apart: NamespacedStack) -> None:
     apart.health_timeout = 2.0
     before = apart.observe_cluster().members
@@ -314,7 +312,6 @@ def test_healing_does_not_restart_a_leader_that_only_the_function_cannot_reach(
     assert apart.wait_for_leader() == leader
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fault", ["deafen", "silence"])
 def test_one_way_packet_loss_blocks_a_resize_until_it_ends(apart: NamespacedStack, fault: str) -> None:
     apart.health_timeout = 2.0
@@ -327,7 +324,6 @@ def test_one_way_packet_loss_blocks_a_resize_until_it_ends(apart: NamespacedStac
     apart.resize(2)
 
 
-@pytest.mark.long
 def test_member_is_replaced_over_slow_links(apart: NamespacedStack) -> None:
     apart.network.set_qdisc(*SLOW_LINK_QDISC)
     apart.resize(3, Replace2="green")
