@@ -174,6 +174,7 @@ def generate_lines(generator: random.Random) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.integration
+@pytest.mark.ci
 def test_sam_reads_the_same_from_each_file_that_we_accept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -205,6 +206,7 @@ def test_sam_reads_the_same_from_each_file_that_we_accept(
 
 
 @pytest.mark.integration
+@pytest.mark.ci
 def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
     generator = random.Random(82)  # noqa: S311 - it generates test data
     usual = [

@@ -86,6 +86,7 @@ def recover_with_revocation(
     return plan.summary
 
 
+@pytest.mark.ci
 def test_short_leases_are_revoked_with_their_keys_and_other_data_is_kept(
     each_etcd: Path, start: Callable[[Path], RecoveryMember], bucket: str, source: Source, tmp_path: Path
 ) -> None:

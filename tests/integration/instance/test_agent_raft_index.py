@@ -186,6 +186,7 @@ def test_edited_data_survives_raft_snapshots_crashes_and_upgrades(
     assert "saved snapshot" in (tmp_path / "etcd-1.log").read_text()
 
 
+@pytest.mark.ci
 def test_only_intact_data_with_authentication_is_edited(
     etcd: Path,
     addresses: list[str],

@@ -125,6 +125,7 @@ def cluster(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[Manage
             member.kill()
 
 
+@pytest.mark.ci
 def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster) -> None:
     assert cluster.add_user("orders", "/service/orders/") == {"Authentication": "disabled", "Others": ""}
     cluster.add_user("orders2", "/service/orders2/")

@@ -132,6 +132,7 @@ def test_closed_peer_port_is_refused(prepare: Prepare, addresses: list[str]) -> 
     assert "--listen-peer-urls" in stack.read_refusal()
 
 
+@pytest.mark.ci
 def test_client_cert_auth_stays_on_while_logins_depend_on_it(prepare: Prepare) -> None:
     stack = prepare(replace(PIGSTY, options={"client-cert-auth": "true"}))
     assert "set ClientCertAuth=on" in stack.read_refusal(ClientCertAuth="off", **LOGIN)
