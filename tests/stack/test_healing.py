@@ -31,6 +31,8 @@ ACTIONS_USED_BY_LAMBDA = {
 """Permissions of the role that Lambda itself uses."""
 ACTIONS_USED_AFTER_REPAIR = {"ec2:StopInstances"}
 """Permissions that only test_zone_outage.py uses."""
+ACTIONS_USED_AFTER_DNS_FAILURE = {"route53:ChangeResourceRecordSets", "route53:ListResourceRecordSets"}
+"""Permissions that only test_dns_names.py uses."""
 
 
 def fetch_health_report(world: World) -> dict[str, Any]:
@@ -125,7 +127,7 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
 
     health = Role.from_stack(playground, "heals", "Health")
     used = {call.action for call in read_aws_calls(playground, role=health.name)}
-    unused = {grant.action for grant in health.allowed} - used
+    unused = {grant.action for grant in health.allowed} - used - ACTIONS_USED_AFTER_DNS_FAILURE
     assert unused - ACTIONS_USED_BY_LAMBDA - ACTIONS_USED_AFTER_REPAIR == ACTIONS_USED_BY_CLOUDFORMATION
     assert_compromised_function_is_denied(health, first.instance)
 

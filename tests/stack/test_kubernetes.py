@@ -253,7 +253,7 @@ def cluster(
         yield KubernetesStack(world, tmp_path, addresses, cleanup)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_kubernetes_and_short_leases_lose_nothing_in_a_resize(cluster: KubernetesStack) -> None:
     cluster.create(own_disks=True)
     cluster.run_changes("resize 5", "resize 3")
