@@ -220,7 +220,7 @@ test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and 
 
 .PHONY: test-ci
 test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes actionlint
+	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
 

@@ -17,6 +17,8 @@ from tests.support.fakes.instance import IDENTITY, JOIN_COMMAND, FakeInstance, f
 from tests.support.fakes.snapshots import build_snapshot
 from tests.support.processes.addresses import find_free_port
 
+pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
+
 
 def test_agent_reports_installation_state(instance: FakeInstance) -> None:
     assert fetch_status().state == INSTALLING

@@ -16,6 +16,8 @@ from etcd_resize.model.instance_status import UNKNOWN
 from tests.support.fakes.in_process_proxy import create_proxy_client
 from tests.support.fakes.instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
 
+pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
+
 LOG_URL = f"{BUCKET_URL}_logs/etcd/etcd-1.gz?X-Amz-Signature=secret"
 HELP_TEXT = "Usage:\n" + "  --a-flag ''\n    Run the stateless etcd v3 gRPC L7 reverse proxy.\n" * 400
 

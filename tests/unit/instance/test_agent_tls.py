@@ -31,6 +31,8 @@ from tests.support.fakes.instance import (
 )
 from tests.support.processes.tls import EXPIRED_SIGNING_TIME, generate_key_pair
 
+pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
+
 NOW = time.time()
 YEAR_SECONDS = 365 * 86400
 LOG_URL = f"{BUCKET_URL}_logs/etcd/etcd-1.gz?X-Amz-Signature=0"
@@ -165,7 +167,6 @@ def test_changed_command_is_refused(member: Member) -> None:
             AgentClient().send_command(IDENTITY, changed)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("signer", ["application", "member", "other cluster", "without the functions' key"])
 def test_command_of_an_application_a_member_or_another_cluster_is_refused(
     member: Member, signer: str
@@ -283,7 +284,6 @@ def test_older_crl_does_not_replace_newer_one(member: Member) -> None:
         assert member.read_files()["revoked.crl"] == newest
 
 
-@pytest.mark.ci
 def test_new_authorities_restart_etcd_and_replace_the_old_one_as_signer(member: Member) -> None:
     old, new = member.authority, pki.create_ca("etcd", NOW, 2)
 

@@ -14,6 +14,8 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
 
+pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
+
 DEFAULTS = (("ETCD_SNAPSHOT_COUNT", "200"), ("ETCD_FEATURE_GATES", "CompactHashCheck=true"))
 SPEC = MemberSpec(
     Identity("etcd", "etcd-2", "10.0.0.2"),
@@ -98,7 +100,6 @@ def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(insta
     assert "is a copy of i-1" in refused.value.stdout
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("variable", "recorded"), [("iid-datasource-none", "iid-datasource-none"), ("", "i-1"), ("", "")]
 )
@@ -211,7 +212,6 @@ def test_log_level_cannot_hide_lines_that_agent_waits_for(
 DEFAULTS_FILE, CONFIG_FILE = "/etc/default/etcd", "/etc/etcd/etcd.conf.yml"
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("path", "text", "sentence"),
     [

@@ -14,6 +14,8 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from tests.support.machines.coreos_documents import ORIGINAL_MEMBER, ORIGINAL_USER_DATA, render_coreos_script
 
+pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
+
 
 def expect_refusal(base: str | bytes, spec: MemberSpec = ORIGINAL_MEMBER) -> str:
     """Assert that the document is refused with a message within the length limit, and return the message."""
@@ -169,7 +171,6 @@ def test_unit_missing_from_image_does_not_prevent_join(instance: FakeInstance) -
     assert "etcd-prepare" in instance.read("commands")
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("variables", "file", "own"),
     [
