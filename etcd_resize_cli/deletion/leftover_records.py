@@ -18,16 +18,19 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.cloud.stored_state import read_state
 
 
-def delete_leftover_records(account: Account, stack: Stack, console: Console) -> None:
-    """Delete the records of the members in the stored state, whose instances must be gone. A failure only warns."""
+def delete_leftover_records(account: Account, stack: Stack, console: Console) -> bool:
+    """Delete the records of the members in the stored state, whose instances must be gone.
+
+    Return whether any record was deleted. A failure only warns.
+    """
     zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
     if not (zone and domain):
-        return
+        return False
     route53 = account.client("route53")
     try:
         existing = list_domain_records(route53, zone, domain)
         if not any("SetIdentifier" in record for record in existing):
-            return
+            return False
         state = read_state(account, stack)
         members = (
             member
@@ -38,7 +41,9 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
             route53.change_resource_record_sets(
                 HostedZoneId=zone, ChangeBatch=build_change_batch((), records)
             )
+            return True
     except (BotoCoreError, ClientError, Refused) as error:
         if get_error_code(error) != ZONE_NOT_FOUND_CODE:
             reason = error.problem.text if isinstance(error, Refused) else format_aws_error(error)
             console.print(f"The hosted zone {zone} may still have the members' records in {domain}: {reason}")
+    return False

@@ -92,9 +92,11 @@ def _delete_stack(account: Account, stack: Stack, console: Console, *, force: bo
         watcher = StackWatcher(account, stack, console)
         client.delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
         is_complete = watcher.wait_for_completion() == "DELETE_COMPLETE"
-        if is_complete or not members.list_owned_instance_ids(account, stack):
-            leftover_records.delete_leftover_records(account, stack, console)
-        return is_complete
+        if not is_complete and members.list_owned_instance_ids(account, stack):
+            return False
+        had_records = leftover_records.delete_leftover_records(account, stack, console)
+        # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
+        return is_complete or (had_records and try_delete(mode))
 
     deleted = try_delete() or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
     remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
