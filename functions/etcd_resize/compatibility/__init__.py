@@ -22,6 +22,7 @@ Release 0.2:
 - ``cloudformation.user_data_parts`` does not split UserData that this release returned in one piece.
 - ``model.specs.CRL_ETCD_KEY`` is the key from which its instances read the revocation list.
 - ``maintenance.renewal`` and ``planning.clients`` allow for instances that report and receive no certificates.
+- ``planning.dns`` lets the rollback of the update from this release delete the DNS records of the voters.
 - ``resources.member`` supplies ``RootDevice``, and ``resources.cluster`` protects the instances again.
 
 Release 0.4 and earlier:

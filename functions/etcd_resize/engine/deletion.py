@@ -52,9 +52,10 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
             members=members,
         )
         version = services.state_store.write_state(request.prefix, state, version)
-    if not (state.dns_names or state.deleting) and (names := _parse_dns_names(request)):
-        # A rebuilt state lacks the names, and the members' stacks would then delete them even after a refusal.
-        services.state_store.write_state(request.prefix, replace(state, dns_names=names), version)
+    # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
+    guarded = replace(state, dns_names=state.dns_names or _parse_dns_names(request), dns_names_released=False)
+    if guarded != state and not state.deleting:
+        services.state_store.write_state(request.prefix, guarded, version)
     if not state.members or state.deleting:
         return
     try:

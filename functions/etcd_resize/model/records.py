@@ -342,7 +342,8 @@ class State:
     """The entries that ``dns_names`` had before the domain or the hosted zone last changed. CloudFormation's cleanup
     deletes their records."""
     dns_names_released: bool = False
-    """Whether the stack's deletion can no longer be refused, so that each member's records go with its stack."""
+    """Whether each member's records go with its stack, because the deletion of the whole stack can no longer be
+    refused, or because the last update may be rolled back to release 0.2."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

@@ -187,7 +187,9 @@ def update_stored_names(
     abandoned = tuple(member for member in stored if member.place not in places) or tuple(
         member for member in state.abandoned_dns_names if member.place not in places
     )
-    return replace(state, dns_names=names, abandoned_dns_names=abandoned)
+    # Release 0.2 has no names, and its function would roll this update back without writing the state.
+    is_takeover = state.has_data and not state.reconciled_member_lists
+    return replace(state, dns_names=names, abandoned_dns_names=abandoned, dns_names_released=is_takeover)
 
 
 def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> tuple[MemberNames, ...]:
