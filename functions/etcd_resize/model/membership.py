@@ -536,10 +536,13 @@ def _get_member_health(
 ) -> Health:
     """Return a member's health, as reported by the probe of that member.
 
-    If the member did not respond, return an unhealthy status that contains the reason.
+    If the member did not respond, return an unhealthy status that contains the reason. A promoted member is unhealthy
+    until it has applied its promotion, because it still refuses clients, and has answered no linearizable read.
     """
-    if member.id in probes_by_id:
-        return probes_by_id[member.id].health
+    if probe := probes_by_id.get(member.id):
+        if probe.is_learner and not member.is_learner:
+            return replace(probe.health, serving=False, problem="it still acts as a learner")
+        return probe.health
     problems = [problem for url in member.client_urls if isinstance(problem := probes.get(url), str)]
     default_problem = "another member answers at its URL" if member.started else "it has not started"
     return Health(serving=False, problem=problems[0] if problems else default_problem)

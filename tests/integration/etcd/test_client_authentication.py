@@ -140,9 +140,6 @@ def add_second_voter(cluster: AuthCluster, gateway: EtcdClient) -> EtcdProcess:
         "the learner serves",
     )
     promote_with_retries(gateway, get_member(gateway, "m2"))
-    wait_until(
-        lambda: len([m for m in gateway.observe_cluster().voters if m.health.serving]) == 2, "it serves"
-    )
     return machine
 
 

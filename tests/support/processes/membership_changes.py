@@ -36,13 +36,21 @@ def add_learner_with_retries(
 def promote_with_retries(
     client: EtcdClient, member: Member, settle: Callable[[], None] = sleep_between_attempts
 ) -> int:
-    """Promote a learner to a voter, and return the number of refusals."""
-    return _retry_change(
+    """Promote a learner, wait until it serves as a voter, and return the number of refusals.
+
+    The member refuses most requests until it has applied its own promotion, which it may do later than the leader.
+    """
+    refusals = _retry_change(
         client,
         lambda view: member.id in {voter.id for voter in view.voters},
         lambda: client.promote(member),
         settle,
     )
+    for _ in range(MAX_ATTEMPTS):
+        if any(voter.id == member.id and voter.health.serving for voter in client.observe_cluster().voters):
+            return refusals
+        settle()
+    raise AssertionError(f"{member.label} does not serve after its promotion")
 
 
 def remove_with_retries(

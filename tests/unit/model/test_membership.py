@@ -1,10 +1,10 @@
-"""Test which of a member's client URLs the functions use."""
+"""Test which of a member's client URLs the functions use, and when a member counts as healthy."""
 
 from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.membership import Member, omit_advertised_name
+from etcd_resize.model.membership import Health, Member, Probe, build_cluster_view, omit_advertised_name
 
 ADDRESS_URL, NAME_URL = "https://10.0.0.2:2379", "https://etcd.internal:2379"
 
@@ -28,3 +28,24 @@ def test_only_the_stacks_members_lose_their_name(
 ) -> None:
     member = Member(1, "etcd-1", ("https://10.0.0.2:2380",), advertised)
     assert omit_advertised_name(member, own_addresses).client_urls == expected
+
+
+@pytest.mark.parametrize(
+    ("is_listed_as_learner", "acts_as_learner", "is_serving", "has_quorum"),
+    [
+        pytest.param(True, True, True, False, id="learner"),
+        pytest.param(False, True, False, False, id="promotion not applied"),
+        pytest.param(False, False, True, True, id="voter"),
+    ],
+)
+def test_promoted_member_is_healthy_only_when_it_acts_as_a_voter(
+    *, is_listed_as_learner: bool, acts_as_learner: bool, is_serving: bool, has_quorum: bool
+) -> None:
+    """A learner is not asked for a linearizable read, so its answer does not prove a quorum."""
+    silent = Member(1, "etcd-1", ("https://10.0.0.1:2380",))
+    member = Member(2, "etcd-2", ("https://10.0.0.2:2380",), (ADDRESS_URL,), is_learner=is_listed_as_learner)
+    probe = Probe(7, 2, acts_as_learner, Health(serving=True, reachable=True, leader=1), (), ())
+    view = build_cluster_view((silent, member), {ADDRESS_URL: probe})
+    health = view.members[1].health
+    assert (health.serving, not health.problem, view.has_quorum) == (is_serving, is_serving, has_quorum)
+    assert health.reachable
