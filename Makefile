@@ -199,10 +199,11 @@ costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cl
 WORKERS := 2
 TEST = @$(PY) -m pytest -rfEs --durations 15 --numprocesses $(WORKERS) --no-loadscope-reorder
 
-# Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy. The slower tests keep
-# two workers, because their real clients have timeouts of a few seconds.
+# Many tests of these two targets mostly wait for timeouts, so a third worker keeps two processors busy. More than three
+# clusters at once overload two processors, and the real clients then miss their timeouts of a few seconds.
+test test-ci: WORKERS := 3
+
 .PHONY: test
-test: WORKERS := 3
 test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"

@@ -95,16 +95,27 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     assert playground.get_stack_parameters("story")["SubnetIds"] == ",".join(playground.subnet_ids)
 
 
+@pytest.mark.long
+def test_repair_refuses_to_abandon_a_majority_unless_each_member_is_named(
+    world: World, tmp_path: Path
+) -> None:
+    shell, before = DocShell(world, tmp_path).use_policy("on-call"), world.fingerprint_machines()
+    with world.inject_fault("zone-outage", "us-east-1b fail\nus-east-1c fail"):
+        wait_until_unreachable(world, 3)
+        refusal = shell.run_commands(["! etcd-resize repair --yes --abandon story-2"])
+    assert re.search("two clusters.*--abandon story-2,story-3", refusal), refusal
+    world.wait_for_healthy_voters(3)
+    assert world.fingerprint_machines() == before
+
+
 @pytest.mark.ci
-def test_repair_abandons_a_majority_only_on_request_and_the_stack_stops_it_later(
+def test_repair_abandons_a_majority_on_request_and_the_stack_stops_it_later(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
     shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
     old_instances = [world.get_machine(number).instance for number in (2, 3)]
     with world.inject_fault("zone-outage", "us-east-1b fail\nus-east-1c fail"):
         wait_until_unreachable(world, 3)
-        refusal = shell.run_commands(["! etcd-resize repair --yes --abandon story-2"])
-        assert re.search("two clusters.*--abandon story-2,story-3", refusal), refusal
         output = shell.run_commands(["! etcd-resize repair --yes --abandon story-2,story-3"])
         assert "clients may still reach the old cluster" in output, output
         assert "Next: etcd-resize --stack story replace story-2 story-3 --zone us-east-1a" in output
