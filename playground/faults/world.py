@@ -145,8 +145,14 @@ class FaultWorld(World):
         return {"HostedZoneId": self._own_zone_id, "Domain": domain}
 
     def delete_stack_and_leftover_instances(self) -> None:
-        """Delete a stack that is no longer needed, and terminate any instances that the deletion leaves behind."""
+        """Delete a stack that is no longer needed, and terminate any instances that the deletion leaves behind.
+
+        A failed scenario can leave an update running. It must end first, because it may be terminating instances.
+        """
         self.reset_control_files()
+        if self.exists:
+            with contextlib.suppress(TimeoutError):
+                self.wait_for_stack_operation()
         self.tear_down()
         for machine in self.machines:
             self.terminate_instance_and_delete_interfaces(machine.instance)

@@ -172,12 +172,7 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
     with _enable_healing(world):
         world.write_control_file("never-boot")
         _terminate_member_instance(world, 3)
-        wait_until(
-            lambda: (
-                world.status == UPDATE_ROLLBACK_COMPLETE or not _invoke_health_check_for_healing_status(world)
-            ),
-            "the replacement was attempted",
-        )
+        _run_health_checks_until_stack_updates(world)
         world.wait_for_stack_operation()
         world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         for _poll in range(3):
@@ -197,14 +192,9 @@ def check_retiring_instance_is_replaced(world: FaultWorld, _: ResponseMailbox) -
         world.write_control_file(
             "scheduled-events", f"{old_instance} instance-retirement 2030-01-01T00:00:00Z"
         )
-        wait_until(
-            lambda: (
-                _is_instance_replaced(world, 1, old_instance)
-                or not _invoke_health_check_for_healing_status(world)
-            ),
-            "the instance is replaced",
-        )
+        _run_health_checks_until_stack_updates(world)
         _wait_for_successful_update_and_healthy_members(world)
+        world.expect(_is_instance_replaced(world, 1, old_instance), "the member was not replaced")
 
 
 def check_redeploy_after_healing_replaces_no_member(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -266,6 +256,11 @@ def _advance_clock_with_health_checks(world: FaultWorld, seconds: float) -> str:
 def _trigger_automatic_replacement(world: FaultWorld) -> None:
     """Advance the Lambda functions' clock and run health checks until the stack starts to replace a dead member."""
     _advance_clock_with_health_checks(world, HEAL_AFTER_MINUTES * 60)
+    _run_health_checks_until_stack_updates(world)
+
+
+def _run_health_checks_until_stack_updates(world: FaultWorld) -> None:
+    """Invoke the health check until the stack has started an update. The update itself may take much longer."""
     wait_until(
         lambda: (
             not _is_stack_idle(world) or _invoke_health_check_for_healing_status(world).startswith("replace")
