@@ -24,7 +24,8 @@ OLD_IMAGE, NEWER_IMAGE, NEWEST_IMAGE = (
 CONCURRENT_REPORTS = 4
 SCHEDULE_TIMEOUT_SECONDS = 70.0
 """How long to wait for the scheduled health report, which runs every minute."""
-REPLACEMENT_TIMEOUT_SECONDS = 120.0
+REPLACEMENT_TIMEOUT_SECONDS = 300.0
+"""How long the replacement of all members may take. A busy machine needs up to three minutes."""
 
 
 def choose_current_hour_as_refresh_window() -> str:
