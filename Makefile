@@ -316,7 +316,7 @@ promises: .venv/stamp ## run make faults on the newest etcd, and write the resul
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
 .PHONY: bench
-bench: tools ## time adding members and restores, compared with plain scripts, and compare sam with etcd-resize; 15 to 25 minutes, on an idle machine
+bench: tools ## time adding members and restores, compared with plain scripts, and compare sam with etcd-resize; 15 to 40 minutes, on an idle machine
 	@$(PY) -m bench $(OPTIONS)
 
 .PHONY: bench-page
