@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import os
+import re
 import signal
 import urllib.request
 from collections import defaultdict
@@ -42,6 +44,11 @@ FOLDERS_SLOWEST_FIRST = (
 """The test folders that run first, in order of decreasing duration."""
 SINGLE_WORKER_FOLDERS = ("playground", "artifact")
 """The folders whose tests share something that is slow to build. Each of these folders runs on one worker."""
+USER_VARIABLES = re.compile(
+    r"(AWS|ETCDCTL|ETCDUTL|PATRONI|TTY)_.*|ETCD_(?!VERSION$|RESIZE_).*|COLUMNS|LINES|COLORTERM|(NO|FORCE)_COLOR"
+)
+"""The environment variables that describe the user's AWS account, etcd cluster or terminal. ``ETCD_VERSION`` and
+``ETCD_RESIZE_*`` are this project's own."""
 
 
 def _get_test_folder(node_id: str) -> str:
@@ -104,9 +111,19 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadSco
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _own_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Use a temporary configuration folder, so that the command writes nothing into the user's home."""
+def _isolate_from_user_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Hide the user's settings, so that they neither change a test's result nor lead it to a real account or cluster.
+
+    boto3 also finds no credentials in the user's home or in the instance metadata, and the command writes nothing into
+    the user's home.
+    """
     with pytest.MonkeyPatch.context() as patch:
+        for name in list(filter(USER_VARIABLES.fullmatch, os.environ)):
+            patch.delenv(name)
+        patch.setenv("AWS_CONFIG_FILE", os.devnull)
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("TERM", "xterm")
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("settings")))
         yield
 

@@ -19,12 +19,6 @@ def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _without_instance_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep boto3 from asking the instance metadata service for credentials if a test lacks a fake."""
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-
-
-@pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the preflight checks, which test_quota.py and tests/stack/test_preflight.py cover."""
     monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])
