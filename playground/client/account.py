@@ -38,8 +38,8 @@ DEFAULT_REGION = "us-east-1"
 DEFAULT_SUBNET_COUNT = 3
 """The number of subnets in a default VPC."""
 PACKAGES_BUCKET = "aws-sam-cli-managed-default-packages"
-"""The name matches that of sam's own bucket, which the default service role may read."""
-"""The bucket to which `Account.package` uploads."""
+"""The bucket to which `Account.package` uploads. The name matches that of sam's own bucket, which the default service
+role may read."""
 SAM_TIMEOUT_SECONDS = 1200.0
 """How long one sam command may take."""
 INVOKE_TIMEOUT_SECONDS = 930.0
@@ -50,6 +50,15 @@ STACK_OPERATION_TIMEOUT_SECONDS = 300.0
 REAL_ACCOUNT_VARIABLES = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN")
 """The environment variables that must be unset, because they would point a command at the user's real AWS account."""
 CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_NAMED_IAM", "CAPABILITY_AUTO_EXPAND")
+
+
+@functools.cache
+def _get_session_without_profile() -> Any:
+    """Return a boto3 session that ignores AWS_PROFILE, which belongs to the user's real account."""
+    import boto3  # noqa: PLC0415 - it is slow to import, and `up` and `down` do not need it
+    import botocore.session  # noqa: PLC0415 - it is slow to import
+
+    return boto3.Session(botocore_session=botocore.session.Session({"profile": (None, None, None, None)}))
 
 
 class PlaygroundError(Exception):
@@ -360,12 +369,11 @@ class Account(StackReader):
 
     def client(self, service: str) -> Any:
         """Return the cached boto3 client for a service of the playground. Threads may share the client."""
-        import boto3  # noqa: PLC0415 - it is slow to import, and `up` and `down` do not need it
         from botocore.config import Config  # noqa: PLC0415 - it is slow to import
 
-        with self._clients_lock:  # boto3.client is not thread-safe
+        with self._clients_lock:  # A session is not thread-safe.
             if service not in self._clients:
-                self._clients[service] = boto3.client(
+                self._clients[service] = _get_session_without_profile().client(
                     service,
                     region_name=self.region,
                     endpoint_url=self.endpoint,
