@@ -59,7 +59,6 @@ def run_as_subcommand(action: Callable[[], object], *command_line: str, is_termi
         patch.setattr(load_subcommand(command_line[0]), "run", lambda *_: action())
         patch.setattr("etcd_resize_cli.cloud.account.Account", lambda *_: SimpleNamespace(region="eu-west-1"))
         patch.setenv("TTY_COMPATIBLE", str(int(is_terminal)))
-        patch.setenv("TERM", "xterm")
         main([*OPTIONS, *command_line])
     return output.getvalue()
 

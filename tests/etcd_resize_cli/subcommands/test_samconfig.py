@@ -49,8 +49,6 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def run(file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
     """Return a function that runs the command in a fake account, and returns its exit status and its output."""
-    monkeypatch.setenv("AWS_CONFIG_FILE", str(file.with_name("absent")))
-    monkeypatch.delenv("AWS_PROFILE", raising=False)
     for name in ("AWS_REGION", "AWS_DEFAULT_REGION"):
         monkeypatch.setenv(name, "eu-west-1")
     monkeypatch.setattr(sam_environment, "require_cluster_stack", lambda *_: None)
