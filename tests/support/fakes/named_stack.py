@@ -14,6 +14,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
+from tests.support.fakes.route53 import OWN_ZONE_ID
 from tests.support.fakes.stack import FakeStack
 
 DOMAIN = "etcd.internal"
@@ -35,15 +36,16 @@ class NamedStack(FakeStack):
         super().__post_init__()
 
     def can_resolve(self, name: str) -> bool:
-        return self.resolves_domain and self.zone.can_resolve(name)
+        return self.resolves_domain and self.route53.can_resolve(name)
 
     def send_cluster_event(
         self, members: Iterable[str], event: str = "", action: str = "Update", budget: float = 0
     ) -> Attributes:
         entries = [*members]
         properties = events.build_cluster_properties(entries, SettingsDigest=self.digest)
+        zone_id = self.settings.get("HostedZoneId") or OWN_ZONE_ID
         names = [
-            f"Z1/{self.settings['Domain']}/{get_entry_name(entry)}-{self._get_marker(entry)}"
+            f"{zone_id}/{self.settings['Domain']}/{get_entry_name(entry)}-{self._get_marker(entry)}"
             for entry in entries
         ]
         properties |= {"Names": names} if self.passes_names and self.settings["Domain"] else {}
@@ -52,20 +54,20 @@ class NamedStack(FakeStack):
         )
         return self.response
 
-    def delete_names(self, entries: Iterable[str], domain: str = DOMAIN) -> None:
+    def delete_names(self, entries: Iterable[str], domain: str = DOMAIN, zone_id: str = OWN_ZONE_ID) -> None:
         """Send the network function the Delete of these members' ``Custom::EtcdNames``, as a cleanup would."""
         with (
             patch.dict(os.environ, BUCKET="bucket"),
             patch.multiple(
                 network,
-                HostedZone=lambda _: self.zone,
+                HostedZone=self.route53.open_zone,
                 StateStore=lambda _: self.bucket,
                 RETRY_TIMEOUT_SECONDS=0,
             ),
         ):
             for entry in entries:
                 properties = {
-                    "HostedZoneId": "Z1",
+                    "HostedZoneId": zone_id,
                     "Domain": domain,
                     "Name": get_entry_name(entry),
                     "Address": get_entry_address(entry),

@@ -1,4 +1,4 @@
-"""Simulate a hosted zone and the VPC's resolver in memory, for unit tests."""
+"""Simulate hosted zones and the VPC's resolver in memory, for unit tests."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ from etcd_resize.aws import translate_aws_errors
 from etcd_resize.model.dns import DnsRecord, DnsRecordKey, get_record_key, get_record_values
 from etcd_resize.model.plan import Clock
 
+OWN_ZONE_ID = "Z1"
+"""The ID of the zone that a fake stack uses while its setting ``HostedZoneId`` is empty."""
+
 
 @dataclass
 class FakeHostedZone:
@@ -22,6 +25,8 @@ class FakeHostedZone:
     """The error with which all calls fail."""
     name: str = "internal"
     """The name of the zone. Route 53 refuses a record outside it."""
+    is_associated: bool = True
+    """Whether the zone is private and associated with the stack's VPC."""
     allows_get_change: bool = True
     versions: list[tuple[float, dict[DnsRecordKey, DnsRecord]]] = field(default_factory=list)
     """The records after each change, with the time of that change."""
@@ -33,6 +38,10 @@ class FakeHostedZone:
         """Return the records, including the pending changes."""
         return self.versions[-1][1] if self.versions else {}
 
+    def contains(self, name: str) -> bool:
+        """Return whether a DNS name is the zone's name, or lies below it."""
+        return f".{name.rstrip('.')}".endswith(f".{self.name}")
+
     def list_records(self, _domain: str) -> list[DnsRecord]:
         _raise_aws_error(self.error_code)
         return [*self.records.values()]
@@ -40,7 +49,7 @@ class FakeHostedZone:
     def change_records(self, upserts: Iterable[DnsRecord] = (), deletions: Iterable[DnsRecord] = ()) -> str:
         _raise_aws_error(self.error_code)
         records, upserts = dict(self.records), [*upserts]
-        if not all(record["Name"].endswith(self.name) for record in upserts):
+        if not all(self.contains(record["Name"]) for record in upserts):
             _raise_aws_error("InvalidChangeBatch")
         for record in deletions:
             assert records.pop(get_record_key(record)) == record
@@ -65,6 +74,29 @@ class FakeHostedZone:
         if not (served and self.list_addresses(name, served - 1)):
             self.missed_names.append(name)
         return name not in self.missed_names
+
+
+@dataclass
+class FakeRoute53:
+    """The hosted zones of an account, and the resolver of the stack's VPC."""
+
+    clock: Clock
+    zones: dict[str, FakeHostedZone] = field(default_factory=dict)
+    """The zones that exist, by ID."""
+
+    def create_zone(self, zone_id: str, name: str, *, is_associated: bool = True) -> FakeHostedZone:
+        """Create an empty zone, and return it."""
+        self.zones[zone_id] = FakeHostedZone(self.clock, name=name, is_associated=is_associated)
+        return self.zones[zone_id]
+
+    def open_zone(self, zone_id: str) -> FakeHostedZone:
+        """Return the zone with this ID. If it does not exist, every call fails with ``NoSuchHostedZone``."""
+        return self.zones.get(zone_id) or FakeHostedZone(self.clock, error_code="NoSuchHostedZone")
+
+    def can_resolve(self, name: str) -> bool:
+        """Look a name up in the most specific of the VPC's zones. The VPC's resolver asks no other zone."""
+        zones = [zone for zone in self.zones.values() if zone.is_associated and zone.contains(name)]
+        return bool(zones) and max(zones, key=lambda zone: len(zone.name)).can_resolve(name)
 
 
 def _raise_aws_error(code: str) -> None:

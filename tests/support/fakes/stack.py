@@ -32,7 +32,7 @@ from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance
 from tests.support.fakes.etcd import SERVING, FakeCluster
 from tests.support.fakes.in_process_proxy import create_invoker
-from tests.support.fakes.route53 import FakeHostedZone
+from tests.support.fakes.route53 import OWN_ZONE_ID, FakeHostedZone, FakeRoute53
 
 STABILIZATION_SECONDS = 5
 RESTART_SECONDS = 2.0
@@ -103,7 +103,9 @@ class FakeStack(FakeCloudFormation):
     machines: dict[str, FakeMachine] = field(default_factory=dict)
     """The simulated instances, by instance ID."""
     copy_bucket: FakeCopyBucket = field(default_factory=FakeCopyBucket)
+    route53: FakeRoute53 = field(init=False)
     zone: FakeHostedZone = field(init=False)
+    """The stack's own zone, which has the ID ``OWN_ZONE_ID``."""
     boot_seconds: float = 10.0
     data_seconds: float = 0.0
     """How long an instance takes to receive the data of its cluster."""
@@ -122,7 +124,8 @@ class FakeStack(FakeCloudFormation):
     _unstarted: dict[int, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.etcd, self.zone = FakeCluster(self.clock), FakeHostedZone(self.clock)
+        self.etcd, self.route53 = FakeCluster(self.clock), FakeRoute53(self.clock)
+        self.zone = self.route53.create_zone(OWN_ZONE_ID, "internal")
         if self.existing:
             addresses = [*self.existing.values()]
             self.etcd = FakeCluster.bootstrap(self.clock, addresses, tls=self.tls)
@@ -166,7 +169,7 @@ class FakeStack(FakeCloudFormation):
             fetch_checksums=lambda _: dict.fromkeys(("amd64", "arm64"), "ab" * 32),
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
-            open_hosted_zone=lambda _: self.zone,  # type: ignore[arg-type, return-value]
+            open_hosted_zone=self.route53.open_zone,  # type: ignore[arg-type]
             run_in_background=run_immediately,
         )
 

@@ -155,6 +155,14 @@ def test_spared_records_move_with_the_domain(world: NamedStack) -> None:
     assert_only_domain(world, OTHER_DOMAIN)
 
 
+def test_move_to_another_zone_leaves_records_only_in_that_zone(world: NamedStack) -> None:
+    new_zone = world.route53.create_zone("Z2", DOMAIN)
+    world.resize(3, HostedZoneId="Z2")
+    assert new_zone.list_addresses(DOMAIN) == world.zone.list_addresses(DOMAIN) == world.voter_addresses
+    world.delete_names(world.member_entries)
+    assert (len(new_zone.records), world.zone.records) == (12, {})
+
+
 def test_spared_records_go_when_the_names_are_turned_off(world: NamedStack) -> None:
     roll_back_late(world)
     world.resize(3, Domain="")
