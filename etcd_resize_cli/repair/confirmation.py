@@ -19,7 +19,11 @@ from etcd_resize.model.recovery_preview import (
 from etcd_resize.model.text import format_name
 from etcd_resize_cli.repair.client_advice import MAX_NAMES_SHOWN
 
-WATCHERS_NOTICE = "etcd tells clients that watch keys to read them again."
+WATCHERS_NOTICE = (
+    "If etcd is older than 3.5.10, restart the clients that watch keys. Later versions tell them to read their keys"
+    " again."
+)
+"""The advice for watchers. They are notified only if the restore bumps the revision, which etcd 3.5.10 introduced."""
 ETCD_USERS_NOTICES = {
     "replaced": "etcd's users and their passwords will be those of the snapshot.",
     "disabled": (

@@ -89,6 +89,7 @@ def test_snapshot_name_with_invalid_date_does_not_block_repair() -> None:
 def test_member_wins_at_equal_revision_and_last_health_check_bounds_data_loss() -> None:
     world = create_damaged_stack(3, gone=(1, 2))
     assert "Writes of any age may be lost." in format_repair_prompt(world)
+    assert "If etcd is older than 3.5.10, restart the clients that watch keys." in format_repair_prompt(world)
     snapshot = take_fake_snapshot(world, 100)
     get_member_machine(world, 3).survey = LeaseSummary(last_report_time=2_000_000_000)
     assert f"not the snapshot {snapshot}" in format_repair_prompt(world)
