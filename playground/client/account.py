@@ -24,7 +24,7 @@ from typing import Any, Self
 from etcd_resize.model.membership import parse_host
 from etcd_resize_cli.cloud.stack_failures import iter_operation_start_times_and_failures
 from playground.host import tools
-from playground.host.addresses import FIRST_SUBNET_BY_REGION
+from playground.host.addresses import FIRST_SUBNET_BY_REGION, OBSERVER_USER_AGENT
 from playground.host.waiting import wait_until
 from playground.machines import in_vpc
 
@@ -86,12 +86,16 @@ class StackReader:
         """Return the boto3 client for a service, such as ``ec2``."""
         raise NotImplementedError
 
+    def get_observer_client(self) -> Any:
+        """Return the CloudFormation client with which stacks are described."""
+        return self.client("cloudformation")
+
     def describe_stack(self, stack: str) -> dict[str, Any] | None:
         """Return the stack's entry from DescribeStacks, or None if the stack does not exist.
 
         A deleted stack can only be found by its ID.
         """
-        client = self.client("cloudformation")
+        client = self.get_observer_client()
         try:
             description: dict[str, Any] = client.describe_stacks(StackName=stack)["Stacks"][0]
         except client.exceptions.ClientError as error:
@@ -369,11 +373,19 @@ class Account(StackReader):
 
     def client(self, service: str) -> Any:
         """Return the cached boto3 client for a service of the playground. Threads may share the client."""
+        return self._get_cached_client(service)
+
+    def get_observer_client(self) -> Any:
+        """Return a CloudFormation client whose descriptions are never outdated, and always have the outputs."""
+        return self._get_cached_client("cloudformation", OBSERVER_USER_AGENT)
+
+    def _get_cached_client(self, service: str, user_agent: str = "") -> Any:
         from botocore.config import Config  # noqa: PLC0415 - it is slow to import
 
+        key = service + user_agent
         with self._clients_lock:  # A session is not thread-safe.
-            if service not in self._clients:
-                self._clients[service] = _get_session_without_profile().client(
+            if key not in self._clients:
+                self._clients[key] = _get_session_without_profile().client(
                     service,
                     region_name=self.region,
                     endpoint_url=self.endpoint,
@@ -381,10 +393,12 @@ class Account(StackReader):
                     aws_access_key_id="playground",
                     aws_secret_access_key="playground",  # noqa: S106 - there is nothing to protect
                     config=Config(
-                        proxies={}, read_timeout=INVOKE_TIMEOUT_SECONDS if service == "lambda" else 60
+                        proxies={},
+                        read_timeout=INVOKE_TIMEOUT_SECONDS if service == "lambda" else 60,
+                        user_agent_extra=user_agent or None,
                     ),
                 )
-            return self._clients[service]
+            return self._clients[key]
 
     def close_clients(self) -> None:
         """Close all cached boto3 clients."""
@@ -559,7 +573,7 @@ class Account(StackReader):
         """Wait until no operation is in progress on a stack, and return the stack's status."""
         from botocore.exceptions import WaiterError  # noqa: PLC0415 - it is slow to import
 
-        waiter = self.client("cloudformation").get_waiter("stack_exists")
+        waiter = self.get_observer_client().get_waiter("stack_exists")
 
         def has_finished() -> bool:
             # The local AWS answers a waiter only when the operation has ended, which saves hundreds of requests.

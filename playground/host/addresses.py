@@ -8,6 +8,8 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
+OBSERVER_USER_AGENT = "playground-observer"
+"""The word in the user agent of a client that always gets complete and current descriptions of stacks."""
 FIRST_SUBNET_BY_REGION = {"us-east-1": 1, "eu-west-1": 51}
 """The third octet of the first subnet, for each region that has a default VPC. All these VPCs use the same address
 range."""

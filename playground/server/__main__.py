@@ -39,6 +39,7 @@ from playground.machines.supervisor import ContainerMachine
 from playground.server import (
     alarms,
     ec2,
+    eventual_consistency,
     hooks,
     iam_tags,
     lambda_quotas,
@@ -104,6 +105,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     alarms.install_alarm_evaluation(control_dir)
     iam_tags.patch_responses_to_escape_tags()
     omissions.patch_responses_to_omit_empty_fields(control_dir)
+    eventual_consistency.install_eventual_consistency(control_dir)
     for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.set_up_default_vpc(network, first_subnet, directory / "cloud" / f"network-{region}.json")

@@ -43,6 +43,9 @@ The following files apply to the whole account:
     unanswered          Each line names a function. Its next invocation runs, but the connection closes without a
                         response, and the line is deleted.
     omit-optional       CloudFormation also omits the fields that AWS documents as optional. See `omissions.py`.
+    eventual-consistency
+                        DescribeStacks gives outdated answers, and omits the outputs in every status that is in progress
+                        or has failed. See `eventual_consistency.py`.
     security-groups     Security groups filter the traffic of container machines. See `security_groups.py`.
     cold                The functions that get a new process for each event.
     published           An additional etcd version that GitHub offers, and the version whose binaries are in its

@@ -14,6 +14,13 @@ from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
+OUTPUT_TEMPLATE = """
+Parameters: {Provider: {Type: String}, Value: {Type: String, Default: a}, Fails: {Type: String, Default: ''}}
+Resources:
+  A: {Type: Custom::Test, Properties: {ServiceToken: !Ref Provider, Value: !Ref Value, UpdateFails: !Ref Fails}}
+Outputs: {Value: {Value: !Ref Value}}
+"""
+
 
 def test_a_failed_creation_is_explained_without_optional_fields(
     cloud: StackClient, capsys: pytest.CaptureFixture[str]
@@ -48,3 +55,30 @@ def test_a_terminated_instance_has_no_network(cloud: StackClient) -> None:
     assert cloud.delete("ended") == "DELETE_COMPLETE"
     (described,) = cloud.ec2.describe_instances(InstanceIds=[instance])["Reservations"][0]["Instances"]
     assert not {"PrivateIpAddress", "PublicIpAddress", "SubnetId", "VpcId"} & described.keys()
+
+
+def describe_as_product(cloud: StackClient, name: str) -> tuple[str, bool]:
+    """Return the status of a stack, and whether it has outputs, as every client but the observer sees them."""
+    (stack,) = cloud.cloudformation.describe_stacks(StackName=name)["Stacks"]
+    return stack["StackStatus"], "Outputs" in stack
+
+
+def test_descriptions_are_outdated_and_lack_outputs_with_the_control(cloud: StackClient) -> None:
+    world = World(cloud.playground, "lagging")
+    assert cloud.create("lagging", OUTPUT_TEMPLATE) == "CREATE_COMPLETE"
+    with world.inject_fault("eventual-consistency"), world.inject_fault("hold", "Update Custom::Test"):
+        cloud.start_update("lagging", OUTPUT_TEMPLATE, Value="b")
+        assert (world.status, cloud.playground.get_outputs("lagging")) == (
+            "UPDATE_IN_PROGRESS",
+            {"Value": "a"},
+        )
+        assert [describe_as_product(cloud, "lagging") for _ in range(2)] == [
+            ("CREATE_COMPLETE", True),
+            ("UPDATE_IN_PROGRESS", False),
+        ]
+        with world.inject_fault("eventual-consistency", "30 always"):
+            assert {describe_as_product(cloud, "lagging") for _ in range(4)} == {("CREATE_COMPLETE", True)}
+        with world.inject_fault("eventual-consistency", "0 always"):
+            assert describe_as_product(cloud, "lagging") == ("UPDATE_IN_PROGRESS", False)
+        assert describe_as_product(cloud, "lagging") == ("UPDATE_IN_PROGRESS", True)
+    assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
