@@ -260,16 +260,19 @@ class CertificateAuthority:
         """Return whether a certificate must be renewed, because it expires too soon or a different CA signed it."""
         return pki.needs_renewal(self._signing_ca, certificate_pem, self._clock.time())
 
-    def renew_member_certificate(self, identity: Identity, certificate_pem: str) -> str:
+    def renew_member_certificate(
+        self, identity: Identity, certificate_pem: str, *, keep_names: bool = False
+    ) -> str:
         """Renew a member's certificate if necessary, and return the certificate that the member must use, in PEM.
 
-        The certificate is renewed if it is due, or if its subject alternative names have changed. The member keeps
-        its key. A new certificate is recorded before it is returned, so that it is revoked when the member leaves.
+        The certificate is renewed if it is due, or if its subject alternative names have changed. With ``keep_names``,
+        it keeps its domain, whatever the settings say. The member keeps its key. A new certificate is recorded before
+        it is returned, so that it is revoked when the member leaves.
 
         Raise Refused if ``certificate_pem`` does not belong to this member.
         """
         try:
-            now, domain = self._clock.time(), self._tls_settings.domain
+            now, domain = self._clock.time(), None if keep_names else self._tls_settings.domain
             signed = pki.renew_member_certificate(
                 self._trusted_authorities, identity, certificate_pem, now, domain
             )

@@ -248,11 +248,16 @@ def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> boo
 
 
 def renew_member_certificate(
-    authorities: Sequence[CaKeyPair], identity: Identity, certificate_pem: str, now: float, domain: str = ""
+    authorities: Sequence[CaKeyPair],
+    identity: Identity,
+    certificate_pem: str,
+    now: float,
+    domain: str | None = "",
 ) -> SignedCertificate | None:
     """Issue a new certificate for the public key in a member's old certificate.
 
-    Return None if the old certificate is not due for renewal and still has the right subject alternative names.
+    Return None if the old certificate is not due for renewal and still has the right subject alternative names. If
+    ``domain`` is None, the new certificate has the domain of the old one.
 
     The first of the ``authorities`` signs the new certificate. Raise InvalidRequest unless one of them has signed
     ``certificate_pem`` for this member. The old certificate may have expired.
@@ -272,6 +277,9 @@ def renew_member_certificate(
     key = old.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
+    if domain is None:
+        labels = (name.partition(".") for name in names.get_values_for_type(x509.DNSName))
+        domain = next((rest for first, _, rest in labels if first == identity.name and rest), "")
     new = issue_member_certificate(authorities[0], identity, key.decode(), now, domain)
     has_same_names = _get_alternative_names(x509.load_pem_x509_certificate(new.certificate.encode())) == names
     return None if has_same_names and not needs_renewal(authorities[0], certificate_pem, now) else new

@@ -12,7 +12,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
-from etcd_resize.model.certificate_expiry import parse_certificate_expiry
+from etcd_resize.model.certificate_fields import parse_certificate_expiry
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput

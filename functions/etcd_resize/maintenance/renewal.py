@@ -20,9 +20,11 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance import offsite_copies
+from etcd_resize.model.certificate_fields import find_uncovered_names
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import ClusterView, Identity, Member, parse_host
 from etcd_resize.model.plan import Plan, RenewCertificate, RestartMember
+from etcd_resize.model.records import State
 from etcd_resize.model.specs import CRL_ETCD_KEY
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
@@ -87,7 +89,8 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     """Renew the expiring certificates of one stack, and return the names of the members that got a new one.
 
     The Lambda functions' own certificate is renewed, too, and the members receive the current revocation list.
-    Nothing is done while the stack is being updated or deleted.
+    Nothing is done while the members are changing, or while the stack is being deleted. A certificate whose names do
+    not fit is renewed as well, unless a rollback could still bring those names back.
     """
     services, prefix = stack.services, stack.prefix
     state, version = services.state_store.read_state(prefix)
@@ -104,7 +107,9 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     current_certificates = _fetch_current_certificates(
         services, (managed.identity for managed in state.members)
     )
-    certificates = _renew_certificates_if_due(authority, current_certificates)
+    certificates = _renew_certificates_if_due(
+        authority, current_certificates, keep_names=not _is_domain_final(stack, state)
+    )
     # If a resize has begun, send nothing, because removed members must not get a new certificate.
     if services.state_store.read_state(prefix)[1] != version:
         return []
@@ -112,6 +117,23 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     return [
         identity.name for identity in received if certificates[identity] != current_certificates[identity]
     ]
+
+
+def _is_domain_final(stack: Stack, state: State) -> bool:
+    """Return whether the stack keeps the domain in its stored settings, because no update or rollback is unfinished.
+
+    An update stores its settings first, and can be refused much later. The published names are compared as well,
+    because CloudFormation can still report the status from before the update. It reports no status for a stack that
+    uses this function from outside, so the settings of such a stack must be older than an update can be.
+    """
+    if any(member.domain != stack.settings.domain for member in state.dns_names):
+        return False
+    try:
+        return stack.services.stacks.describe(stack.name).status.endswith("_COMPLETE")
+    except Refused as reason:
+        logger.info("cannot read the status of the stack: %s", reason)
+        age = stack.services.clock.time() - stack.stored_settings.lock.started_at
+        return state.settled and age >= CLUSTER_EVENT_TIMEOUT_SECONDS
 
 
 def update_client_registry(
@@ -256,7 +278,7 @@ def _fetch_current_certificates(services: Services, members: Iterable[Identity])
 
 
 def _renew_certificates_if_due(
-    authority: CertificateAuthority, current_certificates: Mapping[Identity, str]
+    authority: CertificateAuthority, current_certificates: Mapping[Identity, str], *, keep_names: bool = False
 ) -> dict[Identity, str]:
     """Return each member's certificate, replaced with a newly signed one if its renewal is due.
 
@@ -265,7 +287,9 @@ def _renew_certificates_if_due(
     certificates = {}
     for identity, certificate in current_certificates.items():
         try:
-            certificates[identity] = authority.renew_member_certificate(identity, certificate)
+            certificates[identity] = authority.renew_member_certificate(
+                identity, certificate, keep_names=keep_names
+            )
         except Refused as reason:
             logger.warning("%s", reason)
     return certificates
@@ -394,14 +418,25 @@ class AuthorityRotation:
 def add_dns_names_to_certificates(stack: Stack) -> bool:
     """Renew the certificates that lack their member's DNS names, and return whether all members now have them.
 
-    A member lacks the names if release 0.2 created it, or if it was down during the last update.
+    The certificates are read from the instances, because they can change without a record. A member whose agent is
+    silent counts as having the names if the stored state says so.
     """
     state, domain, authority = stack.state, stack.settings.domain, stack.authority
-    outdated = [managed.identity for managed in state.members if managed.launch_settings["Domain"] != domain]
-    if not authority or not outdated:
+    if not authority:
         return True
+    try:
+        current = _fetch_current_certificates(stack.services, (managed.identity for managed in state.members))
+    except (Refused, Retryable) as reason:
+        logger.warning("cannot read the members' certificates: %s", reason)
+        current = {}
+    outdated = [
+        managed.identity
+        for managed in state.members
+        if managed.launch_settings["Domain"] != domain
+        or find_uncovered_names(current.get(managed.identity, ""), managed.identity.build_dns_names(domain))
+    ]
     certificates = _renew_certificates_if_due(
-        authority, _fetch_current_certificates(stack.services, outdated)
+        authority, {identity: current[identity] for identity in outdated if identity in current}
     )
     # A member may install its certificate although the response is lost. A rollback must then check it again.
     _record_certificate_domain(stack, certificates, UNKNOWN_DOMAIN)

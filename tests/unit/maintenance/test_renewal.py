@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -14,11 +15,15 @@ from cryptography.hazmat.primitives import serialization
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
 from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
+from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
 from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.named_stack import DOMAIN, NamedStack
+from tests.support.fakes.stack import FakeStack
 from tests.support.processes.tls import Issuer
 
 
@@ -266,3 +271,108 @@ def test_unreadable_bucket_fails_invocation() -> None:
     world.bucket.broken = "AccessDenied"
     with pytest.raises(EtcdResizeError, match="AccessDenied"):
         world.advance_and_renew(YEAR_SECONDS)
+
+
+# --- The names in the certificates ---
+
+OTHER_DOMAIN = "etcd.intrenal"
+
+
+def create_named_cluster(stack_type: type[FakeStack] = NamedStack) -> FakeStack:
+    world = stack_type(clock=FakeClock(now=1_795_000_000.0), settings={"Tls": "on", "Domain": DOMAIN})
+    world.resize(2)
+    return world
+
+
+def list_certificate_domains(world: FakeStack) -> list[str]:
+    """Return the domain in the certificate of each member."""
+    return [
+        name
+        for machine in world.machines.values()
+        for name in get_alternative_names(parse_certificate(machine.certificate)).get_values_for_type(
+            x509.DNSName
+        )
+        if name in {DOMAIN, OTHER_DOMAIN}
+    ]
+
+
+def install_certificate_for_other_domain(world: FakeStack) -> None:
+    """Give the first member a certificate for another domain without a record, as release 0.10 could."""
+    machine, stored = (
+        next(iter(world.machines.values())),
+        json.loads(world.bucket.key_store["etcd/pki/authority"]),
+    )
+    authorities = [pki.CaKeyPair(stored["certificate"], stored["key"])]
+    signed = pki.renew_member_certificate(
+        authorities, machine.identity, machine.certificate, world.clock.now, OTHER_DOMAIN
+    )
+    assert signed
+    machine.certificate = signed.certificate
+
+
+@pytest.mark.parametrize(
+    ("stack_type", "status"),
+    [
+        (FakeStack, "UPDATE_IN_PROGRESS"),
+        (FakeStack, "UPDATE_ROLLBACK_IN_PROGRESS"),
+        (FakeStack, "UPDATE_ROLLBACK_FAILED"),
+        (FakeStack, "UPDATE_FAILED"),
+        (NamedStack, "UPDATE_COMPLETE"),  # CloudFormation still reports the previous status.
+    ],
+)
+def test_renewal_during_an_unfinished_update_extends_the_certificates_and_keeps_their_names(
+    stack_type: type[FakeStack], status: str
+) -> None:
+    world = create_named_cluster(stack_type)
+    world.send_settings_event(Domain=OTHER_DOMAIN)
+    world.stacks.stack = replace(world.stacks.stack, status=status)
+    assert renew_certificates_of_all_stacks(world.create_services()) == {STATE_PREFIX: ""}
+    world.clock.now += YEAR_SECONDS
+    assert renew_certificates_of_all_stacks(world.create_services()) == {STATE_PREFIX: "etcd-1, etcd-2"}
+    assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
+
+
+def test_renewal_without_the_stack_status_changes_names_only_an_hour_after_the_settings(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def deny(_: str) -> None:
+        raise Refused("AccessDenied", remedy="")
+
+    world = create_named_cluster(FakeStack)
+    world.send_settings_event(Domain=OTHER_DOMAIN)
+    monkeypatch.setattr(world.stacks, "describe", deny)
+    renew_certificates_of_all_stacks(world.create_services())
+    assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
+    world.clock.now += 3600
+    renew_certificates_of_all_stacks(world.create_services())
+    assert list_certificate_domains(world) == [OTHER_DOMAIN, OTHER_DOMAIN]
+
+
+def test_hourly_run_renews_a_certificate_that_does_not_fit_the_names() -> None:
+    world = create_named_cluster()
+    install_certificate_for_other_domain(world)
+    assert renew_certificates_of_all_stacks(world.create_services()) == {STATE_PREFIX: "etcd-1"}
+    assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
+
+
+def test_rollback_renews_a_certificate_whose_names_have_changed_without_a_record() -> None:
+    world = create_named_cluster()
+    settings = dict(world.settings)
+    world.send_settings_event(Domain=OTHER_DOMAIN)
+    install_certificate_for_other_domain(world)
+    world.roll_back_settings(settings)
+    world.roll_back_cluster(world.member_entries)
+    assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
+
+
+@pytest.mark.parametrize("error", [Retryable("Rate Exceeded"), Refused("AccessDenied", remedy="")])
+def test_update_keeps_the_names_in_its_endpoints_if_the_certificates_cannot_be_read(
+    error: EtcdResizeError, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise error
+
+    world = create_named_cluster()
+    monkeypatch.setattr(ProxyClient, "get_instance_statuses", fail)
+    response = world.send_cluster_event(world.member_entries)
+    assert (DOMAIN in response["Endpoints"], response["Warnings"]) == (True, "none")

@@ -1,0 +1,79 @@
+"""Read the expiry and the names of a certificate without ``cryptography``, which the health function lacks."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+
+_TIME = rb"(?:\x17\x0d([0-9]{12})|\x18\x0f([0-9]{14}))Z"
+_VALIDITY_PATTERN = re.compile(rb"\x30[\x1e\x20\x22]" + _TIME + _TIME)
+"""Matches the DER encoding of a certificate's validity, which is a sequence of two times. The years from 1950 to 2049
+have only two digits (RFC 5280, section 4.1.2.5)."""
+_EXTENSIONS_TAG, _DNS_NAME_TAG = 0xA3, 0x82
+_ALTERNATIVE_NAMES_OID = bytes.fromhex("551d11")
+_LONG_LENGTH_FLAG = 0x80
+
+
+def parse_certificate_expiry(pem: str) -> float | None:
+    """Return the expiry of the first certificate in seconds since the epoch, or None if it is missing or malformed."""
+    try:
+        if not (match := _VALIDITY_PATTERN.search(_decode_first_certificate(pem))):
+            return None
+        digits = match[4] or (b"19" if match[3] >= b"50" else b"20") + match[3]
+        return datetime.strptime(digits.decode(), "%Y%m%d%H%M%S").replace(tzinfo=UTC).timestamp()
+    except ValueError:
+        return None
+
+
+def parse_certificate_names(pem: str) -> frozenset[str] | None:
+    """Return the DNS names of the first certificate in lower case, or None if it is missing or malformed."""
+    try:
+        ((_, certificate),) = _split_der(_decode_first_certificate(pem))
+        (_, signed_part), *_ = _split_der(certificate)
+        if (extensions := dict(_split_der(signed_part)).get(_EXTENSIONS_TAG)) is None:
+            return frozenset()
+        for _, extension in _unwrap_der_sequence(extensions):
+            (_, identifier), *_, (_, value) = _split_der(extension)
+            if identifier == _ALTERNATIVE_NAMES_OID:
+                names = _unwrap_der_sequence(value)
+                return frozenset(name.decode().lower() for tag, name in names if tag == _DNS_NAME_TAG)
+    except ValueError:
+        return None
+    return frozenset()
+
+
+def find_uncovered_names(pem: str, names: Iterable[str]) -> list[str]:
+    """Return those of the DNS ``names`` for which a certificate is certainly not valid.
+
+    The result is empty if the certificate is missing or malformed. A wildcard covers one label, as in RFC 6125.
+    """
+    if (covered := parse_certificate_names(pem)) is None:
+        return []
+    return [
+        name for name in names if covered.isdisjoint({name.lower(), f"*.{name.lower().partition('.')[2]}"})
+    ]
+
+
+def _decode_first_certificate(pem: str) -> bytes:
+    return base64.b64decode(pem.partition("-----BEGIN CERTIFICATE-----")[2].partition("-----END")[0])
+
+
+def _unwrap_der_sequence(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Return the elements of the only DER sequence in ``data``."""
+    ((_, content),) = _split_der(data)
+    return _split_der(content)
+
+
+def _split_der(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each consecutive DER element. Raises ValueError if one is truncated."""
+    while data:
+        (tag, length), data = data[:2], data[2:]
+        if length >= _LONG_LENGTH_FLAG:
+            size = length - _LONG_LENGTH_FLAG
+            length, data = int.from_bytes(data[:size]), data[size:]
+        if length > len(data):
+            raise ValueError("the element is truncated")
+        yield tag, data[:length]
+        data = data[length:]

@@ -1,0 +1,63 @@
+"""Test that the expiry and the names of a certificate are read like the library ``cryptography`` reads them."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+
+from etcd_resize.certificates import pki
+from etcd_resize.model.certificate_fields import (
+    find_uncovered_names,
+    parse_certificate_expiry,
+    parse_certificate_names,
+)
+from etcd_resize.model.membership import Identity
+from tests.support.fakes.stack import get_instance_public_key
+
+NOW = 1_795_000_000.0
+
+
+@pytest.mark.parametrize("year", [1990, 2026, 2048, 2060])
+def test_expiry_is_read_in_both_encodings_of_a_time(year: int) -> None:
+    now = datetime(year, 5, 6, 7, 8, 9, tzinfo=UTC).timestamp()
+    authority = pki.create_ca("etcd", now)
+    signed = pki.issue_client_certificate(authority, pki.FUNCTION_SUBJECT, now)
+    assert parse_certificate_expiry(signed.certificate + authority.certificate) == signed.expires
+
+
+@pytest.mark.parametrize("body", ["", "A", "AAAA"])
+def test_expiry_of_a_malformed_certificate_is_unknown(body: str) -> None:
+    assert (
+        parse_certificate_expiry(f"-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n") is None
+    )
+
+
+def issue_member_certificate(domain: str) -> str:
+    identity = Identity("etcd", "etcd-1", "10.0.0.2", tls=True)
+    authority = pki.create_ca("etcd", NOW)
+    signed = pki.issue_member_certificate(authority, identity, get_instance_public_key(), NOW, domain)
+    return signed.certificate + authority.certificate
+
+
+@pytest.mark.parametrize("domain", ["etcd.internal", f"{'a' * 60}.{'b' * 60}.internal"])
+def test_names_are_read_in_both_encodings_of_a_length(domain: str) -> None:
+    names = parse_certificate_names(issue_member_certificate(domain))
+    assert names == {"etcd-1", "etcd", f"etcd-1.{domain}", domain, "localhost"}
+
+
+def test_certificate_without_alternative_names_covers_no_name() -> None:
+    certificate = pki.create_ca("etcd", NOW).certificate
+    assert find_uncovered_names(certificate, ["etcd.internal"]) == ["etcd.internal"]
+
+
+def test_wildcard_covers_exactly_one_label() -> None:
+    names = ["A.Team.Test", "team.test", "a.b.team.test"]
+    assert find_uncovered_names(issue_member_certificate("*.team.test"), names) == names[1:]
+
+
+def test_names_of_a_truncated_certificate_are_unknown() -> None:
+    certificate = issue_member_certificate("etcd.internal")
+    for length in range(0, certificate.index("-----END") - 8, 7):
+        assert parse_certificate_names(certificate[:length]) is None
+        assert find_uncovered_names(certificate[:length], ["etcd.internal"]) == []
