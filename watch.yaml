@@ -185,7 +185,7 @@ Resources:
                 Resource:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/stacks/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # The function's client certificate, but not the CA.
-              - Effect: Allow # The counters with which the next check compares its own.
+              - Effect: Allow # What the next check compares its own results with.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/history.json
               - Effect: Allow # To list the members' records and the snapshots. Without it, S3 reports a missing object as forbidden.
@@ -230,7 +230,7 @@ Resources:
                       arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${Provider}
         - !If
           - HasNames
-          - PolicyName: names # To retry a publication of the voters' addresses that has failed.
+          - PolicyName: names # To check the members' records, and to retry a publication that has failed.
             PolicyDocument:
               Version: '2012-10-17'
               Statement:
@@ -463,7 +463,6 @@ Resources:
             Principal: {Service: lambda.amazonaws.com}
             Action: sts:AssumeRole
       PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
-      ManagedPolicyArns: [!If [HasEtcdPassword, !Ref EtcdPasswordPolicy, !Ref AWS::NoValue]]
       Policies:
         - PolicyName: log
           PolicyDocument:
@@ -711,7 +710,7 @@ Resources:
     Condition: HasNames
     Properties:
       AlarmDescription: !Sub >-
-        The members' DNS records may be out of date, and the stack cannot correct them.
+        New clients cannot connect by name, or the members' DNS records may be out of date.
         Runbook: etcd-resize help docs/incidents/dns-records.md.
         Run etcd-resize status --stack ${Stack}
       Namespace: EtcdResize

@@ -405,8 +405,8 @@ def test_each_role_has_boundary_and_shared_policies() -> None:
         assert role["PermissionsBoundary"] == {
             "Fn::If": ["HasPermissionsBoundary", {"Ref": "PermissionsBoundary"}, {"Ref": "AWS::NoValue"}]
         }
-        # SnapshotCheck never ran in the VPC, and the proxy function receives the password from its callers.
-        exceptions = {"CheckRole": SHARED_POLICIES[1:], "InsideRole": SHARED_POLICIES[:1]}
+        # SnapshotCheck never calls etcd, and the proxy function receives the password from its callers.
+        exceptions = {"CheckRole": [], "InsideRole": SHARED_POLICIES[:1]}
         exceptions |= {"NetworkRole": [], "PassOnRole": []}
         assert role.get("ManagedPolicyArns", []) == exceptions.get(name, SHARED_POLICIES)
 
