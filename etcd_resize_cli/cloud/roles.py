@@ -8,7 +8,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, parse_tags
+from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, paginate, parse_tags
 from etcd_resize.errors import Problem
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.role_prefixes import (
@@ -150,6 +150,14 @@ def find_service_role(account: Account, prefix: str = "") -> ServiceRole | None:
         prefix,
         {name: tuple(tags.get(f"{ROLE_TAG_PREFIX}{name}", "").split()) for name in LIST_PARAMETERS},
     )
+
+
+def list_role_prefixes(account: Account) -> list[str]:
+    """Return the prefixes of the account's service roles. Raise ClientError if access is denied."""
+    names = (role["RoleName"] for role in paginate(account.client("iam"), "list_roles", "Roles"))
+    return [
+        prefix for prefix in map(parse_role_prefix, names) if prefix and find_service_role(account, prefix)
+    ]
 
 
 def describe_role(account: Account, prefix: str = "") -> Mapping[str, Any] | None:

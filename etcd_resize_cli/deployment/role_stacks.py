@@ -26,7 +26,7 @@ from etcd_resize_cli.cloud.roles import (
     find_service_role,
     format_role_name,
     format_role_stack_name,
-    parse_role_prefix,
+    list_role_prefixes,
 )
 from etcd_resize_cli.cloud.stacks import (
     NEVER_CREATED_STATUSES,
@@ -65,12 +65,7 @@ def render_role_template(prefix: str) -> str:
 
 def require_unused_prefix(account: Account, prefix: str) -> None:
     """Raise CommandError if the prefix overlaps that of another service role in the account."""
-    candidates = (
-        parse_role_prefix(role["RoleName"]) for role in paginate(account.client("iam"), "list_roles", "Roles")
-    )
-    others = [
-        other for other in candidates if other and other != prefix and find_service_role(account, other)
-    ]
+    others = [other for other in list_role_prefixes(account) if other != prefix]
     if error := find_prefix_error(prefix, others):
         raise CommandError(error)
 

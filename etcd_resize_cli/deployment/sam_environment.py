@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 
+from botocore.exceptions import ClientError
+
 from etcd_resize.aws import parse_tags
-from etcd_resize_cli.cloud import networks, roles, uploads
+from etcd_resize_cli.cloud import denials, networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     REVIEW_STATUS,
@@ -20,28 +23,58 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
 
+STACK_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,51}")
+"""The names of new stacks. Lambda allows 64 characters for a function's name, which is the stack's with a suffix."""
+
+
+class PrefixRequired(CommandError):
+    """No service role serves a new stack's name, but the account has roles for other prefixes."""
+
+    def __init__(self, name: str, prefixes: list[str]) -> None:
+        """Create the error, with a name for the stack under each of the prefixes."""
+        super().__init__(
+            f"the service roles serve only stacks whose names begin with {' or '.join(prefixes)}"
+        )
+        self.stack_names = [f"{prefix.removesuffix('-')}-{name}" for prefix in prefixes]
+
 
 def choose_settings(
-    account: Account, name: str, vpc: str, tags: Mapping[str, str], echo: Callable[[str], None]
+    account: Account,
+    name: str,
+    chosen: Mapping[str, str],
+    tags: Mapping[str, str],
+    echo: Callable[[str], None],
 ) -> writer.Settings:
     """Return the settings of a stack's environment. Create the upload bucket of a prefix if it does not exist.
+
+    ``chosen`` holds the parameters that the user has set already. Their size and network replace the defaults.
 
     An existing stack gets only ``ClusterSize``. sam keeps the values of the other parameters, whereas a stale value in
     the file could replace members. Raise CommandError if the service role is missing or outdated.
     """
     stack = _find_created_stack(account, name, echo)
-    options = stack.options if stack else {}
+    if not (stack or STACK_NAME_PATTERN.fullmatch(name)):
+        raise CommandError(
+            f"{name!r} cannot be the name of a stack: begin it with a letter, and use at most 52 letters, digits and"
+            " hyphens"
+        )
+    options, vpc = stack.options if stack else {}, chosen.get("VpcId", "")
     tag_items = writer.format_tags({**parse_tags(options), **tags})
     role_arn, role_parameters = _choose_role(account, name, stack, echo)
     if stack:
         networks.refuse_vpc_change(stack.parameters, {"VpcId": vpc} if vpc else {})
-        parameters, prefix = {"ClusterSize": stack.parameters["ClusterSize"]}, roles.get_role_prefix(stack)
+        size, prefix = stack.parameters["ClusterSize"], roles.get_role_prefix(stack)
+        parameters = {"ClusterSize": chosen.get("ClusterSize", size)}
+        if parameters["ClusterSize"] != size:
+            echo(f"The next sam deploy changes ClusterSize from {size} to {parameters['ClusterSize']}.")
     else:
         network, notes = networks.choose_network_parameters(account, vpc)
         for note in (*notes, *preflight.collect_preflight_warnings(account, name, network)):
             echo(note)
-        size = release_template.get_parameter_defaults()["ClusterSize"]
-        parameters = {"ClusterSize": size, **network, **role_parameters}
+        if chosen.get("SubnetIds", network.get("SubnetIds")) != network.get("SubnetIds"):
+            network.pop("RouteTableIds", None)  # These are the route tables of other subnets.
+        defaults = {"ClusterSize": release_template.get_parameter_defaults()["ClusterSize"], **network}
+        parameters = {**{key: chosen.get(key, value) for key, value in defaults.items()}, **role_parameters}
         prefix = role_parameters.get(roles.PREFIX_PARAMETER, "")
     settings: writer.Settings = {
         "stack_name": name,
@@ -51,6 +84,8 @@ def choose_settings(
         # A role with a prefix cannot read the bucket that sam shares between all stacks.
         "resolve_s3": not prefix,
         "s3_bucket": uploads.ensure_upload_bucket(account, echo, prefix) if prefix else "",
+        # sam delete removes the stack's files from a bucket that is named here, so no other stack may use them.
+        "s3_prefix": name if prefix else "",
         "fail_on_empty_changeset": False,
         "tags": tag_items,
         "notification_arns": list(options.get("NotificationARNs", ())),
@@ -82,10 +117,26 @@ def _choose_role(
     choice = service_roles.choose_service_role(role, "", stack, {})
     arn = choice.role or (stack.options.get("RoleARN", "") if stack else "")
     is_outdated = role and role.arn == arn and role.revision < service_roles.get_minimum_role_revision()
-    if is_outdated or not (stack or role):
+    if not (stack or role):
+        raise _build_missing_role_error(account, name)
+    if is_outdated:
         raise CommandError(
             f"the environment needs the service role of this release: run {roles.ROLE_COMMAND}"
         )
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
     return arn, choice.parameters
+
+
+def _build_missing_role_error(account: Account, name: str) -> CommandError:
+    """Return the error for a new stack that no role serves. It advises the default role only if there is no other."""
+    try:
+        if prefixes := roles.list_role_prefixes(account):
+            return PrefixRequired(name, prefixes)
+    except ClientError as error:  # Only administrators may list the roles.
+        denials.dismiss(error)
+    return CommandError(
+        f"no service role serves the stack {name}. To use a role with a prefix, add --config-env, and --stack with a"
+        f" name that has the prefix. To create the default role, which reaches the whole account, run"
+        f" {roles.ROLE_COMMAND}"
+    )

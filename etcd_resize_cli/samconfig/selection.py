@@ -98,7 +98,7 @@ def find_environments_of_stack(arguments: Namespace, stack: str, region: str) ->
 def list_notes(arguments: Namespace, stack: str, region: str) -> list[str]:
     """Return what the user should know about the samconfig file before the command acts on this stack."""
     other_targets = describe_other_targets(arguments, stack, region)
-    return [*filter(None, [other_targets]), *_describe_disabled_rollbacks(arguments, stack, region)]
+    return [*filter(None, [other_targets]), *_describe_unsafe_settings(arguments, stack, region)]
 
 
 def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str:
@@ -130,8 +130,8 @@ def describe_other_targets(arguments: Namespace, stack: str, region: str) -> str
     )
 
 
-def _describe_disabled_rollbacks(arguments: Namespace, stack: str, region: str) -> Iterator[str]:
-    """Yield a warning for each setting with which ``sam deploy`` would not roll back a failed update of this stack."""
+def _describe_unsafe_settings(arguments: Namespace, stack: str, region: str) -> Iterator[str]:
+    """Yield a warning for each setting that makes ``sam deploy`` unsafe for this stack."""
     with suppress(CommandError):  # The note about other targets reports a broken file.
         for environment in find_environments_of_stack(arguments, stack, region):
             for key, is_disabled in (
@@ -143,6 +143,11 @@ def _describe_disabled_rollbacks(arguments: Namespace, stack: str, region: str) 
                         f"Warning: {environment.describe_location(key)} disables the rollback, so a failed sam deploy"
                         " would leave the cluster half changed. Remove that setting."
                     )
+            if environment.parse_setting("express", values.parse_flag):
+                yield (
+                    f"Warning: {environment.describe_location('express')} makes CloudFormation continue before a"
+                    " resource is ready, which the stack has not been tested with. Remove that setting."
+                )
 
 
 def _read_default_file() -> list[Environment]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import shutil
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,9 @@ from typing import Any
 import tomlkit
 import yaml
 from tomlkit.exceptions import TOMLKitError
+from tomlkit.items import Table
 
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides
@@ -69,7 +72,42 @@ def select_changes(environment: Environment | None, settings: Settings) -> Setti
         changes.pop("resolve_s3", None)
     elif "s3_bucket" in changes and present.get("resolve_s3"):
         changes["resolve_s3"] = False
+    # The user's own bucket needs a folder for each stack, too.
+    if (present.get("s3_bucket") or "s3_bucket" in changes) and not present.get("s3_prefix"):
+        changes["s3_prefix"] = settings["stack_name"]
     return changes
+
+
+def describe_shared_uploads(saved: Environment, environments: Iterable[Environment]) -> Iterator[str]:
+    """Yield a warning for each environment whose ``sam delete`` could delete the uploads of another stack.
+
+    If an environment names a bucket, sam deletes the stack's files in it, and the whole folder ``s3_prefix``. Without
+    a bucket, it deletes nothing, because the template's resource ``Uploads`` points it to a bucket that cannot exist.
+    """
+    own = _merge_sections(saved)
+    for environment in environments:
+        other = _merge_sections(environment)
+        if not other.get("s3_bucket"):
+            continue
+        if not other.get("s3_prefix"):
+            command = format_command("etcd-resize", "samconfig", "--save", "--config-env", environment.name)
+            yield (
+                f"Warning: the environment {environment.name} has no s3_prefix, so sam delete would delete files that"
+                f" other stacks need. Run {command}"
+            )
+        elif _shares_upload_folder(own, other):
+            yield (
+                f"Warning: the environments {saved.name} and {environment.name} share an s3_prefix, so sam delete of"
+                " one stack would delete the templates and the code of the other. Set each s3_prefix to the name of"
+                " its stack, and deploy both with sam"
+            )
+
+
+def _shares_upload_folder(first: Mapping[str, object], second: Mapping[str, object]) -> bool:
+    """Return whether two environments upload different stacks to one folder, or to a folder and its subfolder."""
+    is_same_stack = all(first.get(key) == second.get(key) for key in ("stack_name", "region", "profile"))
+    outer, inner = sorted(f"{entry.get('s3_bucket')}/{entry.get('s3_prefix')}/" for entry in (first, second))
+    return inner.startswith(outer) and not is_same_stack
 
 
 def describe_kept_settings(environment: Environment, settings: Settings) -> Iterator[str]:
@@ -98,6 +136,14 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
     """
     path = file.resolve()
     content = path.read_bytes() if path.exists() else b""
+    if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise CommandError(
+            f"{file} begins with a byte order mark, which sam cannot read: save it as UTF-8 without a BOM"
+        )
+    if path.exists() and not os.access(path, os.W_OK):  # A rename would replace it regardless of its mode.
+        raise CommandError(
+            f"{file} is read-only: make it writable, or leave out --save, and copy the settings"
+        )
     try:
         text = _add_settings(content.decode().replace("\r\n", "\n"), name, changes)
     except (TOMLKitError, ValueError) as error:
@@ -127,15 +173,30 @@ def _add_settings(text: str, name: str, settings: Settings) -> str:
     document, expected = tomlkit.parse(text), tomllib.loads(text)
     for root in (document, expected):
         root.setdefault("version", FORMAT_VERSION)
+    is_new_table = "parameters" not in expected.get(name, {}).get("deploy", {})
     expected.setdefault(name, {}).setdefault("deploy", {}).setdefault("parameters", {}).update(settings)
-    table: Any = document
+    # tomlkit would put a new table behind those of the same environment, and so below the comment of the next table.
+    appendix = tomlkit.document()
+    table: Any = appendix if is_new_table else document
     for key in (name, "deploy", "parameters"):
         if key not in table:
             table[key] = tomlkit.table(is_super_table=key != "parameters")
         table = table[key]
-    for key, value in settings.items():
-        table[key] = tomlkit.item(value).multiline(len(value) > 1) if isinstance(value, list) else value
+    _insert_after_last_key(table, settings)
     result = tomlkit.dumps(document)
+    if is_new_table:
+        result = result.removesuffix("\n") + "\n\n" + tomlkit.dumps(appendix)
     if tomllib.loads(result) != expected:
         raise ValueError(f"the environment {name} has a layout to which no setting can be added")
     return result
+
+
+def _insert_after_last_key(table: Any, settings: Settings) -> None:
+    """Add settings to a table, above the comments at its end, which describe the next table."""
+    body = table.value.body if isinstance(table, Table) else []
+    trailing_lines: list[Any] = []
+    while body and body[-1][0] is None:
+        trailing_lines.insert(0, body.pop())
+    for key, value in settings.items():
+        table[key] = tomlkit.item(value).multiline(len(value) > 1) if isinstance(value, list) else value
+    body.extend(trailing_lines)

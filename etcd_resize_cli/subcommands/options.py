@@ -21,7 +21,16 @@ def add_parameter_arguments(command: argparse.ArgumentParser, example: str) -> N
 
 def add_vpc_argument(command: argparse.ArgumentParser) -> None:
     """Add the optional ID of a VPC."""
-    command.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
+    command.add_argument(
+        "vpc", nargs="?", default="", type=_parse_vpc_id, metavar="VPC-ID", help="(default: the default VPC)"
+    )
+
+
+def _parse_vpc_id(text: str) -> str:
+    if text and not text.startswith("vpc-"):
+        hint = ". This command takes no stack parameters" if "=" in text else ""
+        raise argparse.ArgumentTypeError(f"{text!r} is not the ID of a VPC, which begins with vpc-{hint}")
+    return text
 
 
 def add_yes_option(command: argparse.ArgumentParser, text: str = "do not ask for confirmation") -> None:

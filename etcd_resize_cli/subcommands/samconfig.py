@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import argparse
 import sys
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
+from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection, writer
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment, read_environments
 from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
 
 
@@ -30,23 +34,82 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError(
             "a new environment needs a name and a stack, like --config-env prod --stack etcd-prod"
         )
+    if environment_name == "version":
+        raise CommandError("sam reserves the name version for the file's format: choose another --config-env")
     if arguments.save and file.suffix != ".toml":
         raise CommandError(f"--save edits only TOML files: leave it out, and copy the settings into {file}")
     environment = selection.find_environment(arguments) if arguments.save else None
     if environment:
         target = {"stack_name": name, "region": account.region, "profile": selection.get_profile(arguments)}
         writer.require_same_target(environment, target)
-    settings = sam_environment.choose_settings(account, name, arguments.vpc, dict(arguments.tag), echo)
+    chosen = _read_chosen_parameters(environment, arguments.vpc)
+    try:
+        settings = sam_environment.choose_settings(account, name, chosen, dict(arguments.tag), echo)
+    except sam_environment.PrefixRequired as error:
+        commands = (_format_command_for_stack(arguments, stack) for stack in error.stack_names)
+        raise CommandError("\n  ".join((f"{error}. Choose such a name, for example:", *commands))) from error
     if profile := getattr(arguments, "profile", ""):
         settings = {"profile": profile, **settings}
     if not arguments.save:
         print(writer.render_environment(file, environment_name, settings), end="")
         return 0
-    if changes := writer.select_changes(environment, settings):
-        writer.save_settings(file, environment_name, changes)
-        print(f"Saved in [{environment_name}.deploy.parameters] of {file}: {', '.join(changes)}")
-    else:
-        print(f"The environment {environment_name} of {file} lacks no setting.")
-    for warning in writer.describe_kept_settings(environment, settings) if environment else ():
-        echo(warning)
+    _save_missing_settings(file, environment_name, environment, settings)
+    if environment is None and "config_env" in arguments:
+        options = format_command(*_list_file_option(arguments), "--config-env", environment_name)
+        print(f"To use this environment, add {options} to each command of sam and etcd-resize.")
     return 0
+
+
+def _read_chosen_parameters(environment: Environment | None, vpc: str) -> dict[str, str]:
+    """Return the parameters of the environment, with the VPC of the command line. Refuse two different VPCs."""
+    chosen: dict[str, str] = {}
+    if environment:
+        with suppress(CommandError):  # This is reported as a warning about the kept settings.
+            chosen = environment.parse_overrides()
+        if vpc and chosen.get("VpcId", vpc) != vpc:
+            raise CommandError(
+                f"nothing was saved, because {environment.describe_location(OVERRIDES_KEY)} has"
+                f" VpcId={chosen['VpcId']}, and not {vpc}. Remove that setting to choose the network again, or add"
+                " --config-env with a new name to save another environment"
+            )
+    return chosen | ({"VpcId": vpc} if vpc else {})
+
+
+def _format_command_for_stack(arguments: argparse.Namespace, stack: str) -> str:
+    """Return the user's command line for another stack, with an environment of its own."""
+    # The environment default of the shipped file names the stack etcd.
+    is_new = "config_env" in arguments and selection.chooses_new_environment(arguments)
+    return format_command(
+        *("etcd-resize", "samconfig"),
+        *(["--save"] if arguments.save else []),
+        *filter(None, [arguments.vpc]),
+        *_list_file_option(arguments),
+        *("--config-env", arguments.config_env if is_new else stack, "--stack", stack),
+        *(word for tag in arguments.tag for word in ("--tag", "=".join(tag))),
+    )
+
+
+def _list_file_option(arguments: argparse.Namespace) -> list[str]:
+    return ["--config-file", arguments.config_file] if "config_file" in arguments else []
+
+
+def _save_missing_settings(
+    file: Path, name: str, environment: Environment | None, settings: writer.Settings
+) -> None:
+    """Add the settings that an environment lacks to the file, and print the result with its warnings."""
+    warnings = [*writer.describe_kept_settings(environment, settings)] if environment else []
+    if changes := writer.select_changes(environment, settings):
+        writer.save_settings(file, name, changes)
+        print(f"Saved in [{name}.deploy.parameters] of {file}: {', '.join(changes)}")
+    elif warnings:
+        print(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
+    else:
+        print(f"The environment {name} of {file} lacks no setting.")
+    if environment and "s3_prefix" in changes:
+        warnings.append(
+            "Warning: sam delete is safe for other stacks only if sam has made this stack's last deployment with"
+            " these settings. Otherwise, use etcd-resize delete"
+        )
+    environments = read_environments(file)
+    for warning in (*warnings, *writer.describe_shared_uploads(environments[name], environments.values())):
+        print(warning, file=sys.stderr)

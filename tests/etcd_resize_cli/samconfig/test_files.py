@@ -278,19 +278,23 @@ def test_tags_that_sam_would_misread_are_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "is_disabled"),
+    ("line", "is_unsafe"),
     [
         ("disable_rollback = true", True),
         ('disable_rollback = "True"', True),
         ('on_failure = "DO_NOTHING"', True),
+        ("express = true", True),
+        ("express = false", False),
         ("disable_rollback = false", False),
         ('on_failure = "ROLLBACK"', False),
     ],
 )
-def test_disabled_rollback_gets_a_warning(line: str, tmp_path: Path, *, is_disabled: bool) -> None:
+def test_disabled_rollback_and_express_mode_get_a_warning(
+    line: str, tmp_path: Path, *, is_unsafe: bool
+) -> None:
     environment = write_environment(tmp_path / "a.toml", line)
     notes = list_notes(Namespace(config_file=environment.file, region="eu-west-1"), "etcd", "eu-west-1")
-    assert [note.split()[:2] for note in notes] == [["Warning:", line.partition(" ")[0]]] * is_disabled
+    assert [note.split()[:2] for note in notes] == [["Warning:", line.partition(" ")[0]]] * is_unsafe
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import tomllib
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,6 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
+from botocore.exceptions import ClientError
 
 from etcd_resize.aws import format_tags
 from etcd_resize_cli.__main__ import main
@@ -55,6 +58,7 @@ def run(file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
     monkeypatch.setattr(networks, "choose_network_parameters", lambda *_: ({"VpcId": "vpc-1"}, []))
     monkeypatch.setattr(preflight, "collect_preflight_warnings", lambda *_: [])
     monkeypatch.setattr(uploads, "ensure_upload_bucket", lambda *arguments: f"{arguments[-1]}-uploads")
+    monkeypatch.setattr(roles, "list_role_prefixes", lambda _: [])
 
     def run_command(
         *words: str, stack: Stack | None = None, role: ServiceRole | None = ROLE
@@ -114,16 +118,22 @@ def test_save_keeps_every_line_and_is_idempotent(run: Run, file: Path, newline: 
     assert (status, saved[: len(before)], file.stat().st_mode & 0o777) == (0, before, 0o640)
     assert saved[len(before) :].decode() == f'region = "eu-west-1"{newline}role_arn = "arn:role"{newline}'
     assert "was kept, although it lacks VpcId=vpc-1 PermissionsBoundary=arn:boundary" in notes
-    assert "lacks no setting" in run("--save")[1]
+    assert "Nothing was saved, because --save keeps the values" in run("--save")[1]
     assert file.read_bytes() == saved
 
 
 @pytest.mark.parametrize(
     ("upload_setting", "role", "expected"),
     [
-        ("resolve_s3 = true", PREFIX_ROLE, {"resolve_s3": False, "s3_bucket": "orders-uploads"}),
-        ('s3_bucket = "mine"', PREFIX_ROLE, {"s3_bucket": "mine"}),
-        ('s3_bucket = "mine"', ROLE, {"s3_bucket": "mine"}),
+        (
+            "resolve_s3 = true",
+            PREFIX_ROLE,
+            {"resolve_s3": False, "s3_bucket": "orders-uploads", "s3_prefix": "etcd"},
+        ),
+        ('s3_bucket = "mine"', PREFIX_ROLE, {"s3_bucket": "mine", "s3_prefix": "etcd"}),
+        ('s3_bucket = "mine"', ROLE, {"s3_bucket": "mine", "s3_prefix": "etcd"}),
+        ('s3_bucket = "mine"\ns3_prefix = ""', ROLE, {"s3_bucket": "mine", "s3_prefix": "etcd"}),
+        ('s3_bucket = "mine"\ns3_prefix = "a"', PREFIX_ROLE, {"s3_bucket": "mine", "s3_prefix": "a"}),
         ("", ROLE, {"resolve_s3": True}),
     ],
 )
@@ -163,6 +173,10 @@ def test_save_creates_an_environment_or_a_file(run: Run, file: Path, content: st
         ("", [], {"stack": replace(STACK, status="UPDATE_IN_PROGRESS")}, "is changing the stack"),
         ("", ["vpc-2"], {"stack": STACK}, "vpc-2"),
         ("", ["--tag", "a=\"b\" c='d' e=\\"], {}, "sam cannot read the tag"),
+        ('parameter_overrides = "VpcId=vpc-1"\n', ["vpc-2"], {}, "has VpcId=vpc-1, and not vpc-2"),
+        ("", ["--config-env", "a", "--stack", "my_stack"], {}, "cannot be the name of a stack"),
+        ("", ["--config-env", "a", "--stack", "a" * 53], {}, "cannot be the name of a stack"),
+        ("", ["--config-env", "version", "--stack", "a"], {}, "choose another --config-env"),
         ("broken\n", [], {}, "cannot read samconfig.toml"),
     ],
 )
@@ -187,3 +201,102 @@ def test_yaml_file_gets_yaml_and_is_neither_edited_nor_hidden_by_a_toml_file(run
     assert (
         yaml.safe_load(run()[1])["default"]["deploy"]["parameters"]["parameter_overrides"] == NEW_PARAMETERS
     )
+
+
+def format_environment(name: str, **settings: str) -> str:
+    return f"\n[{name}.deploy.parameters]\n" + "".join(
+        f'{key} = "{value}"\n' for key, value in settings.items()
+    )
+
+
+@pytest.mark.parametrize(
+    ("other", "warning"),
+    [
+        ({"s3_prefix": "orders-prod"}, "the environments prod and test share an s3_prefix"),
+        ({"s3_prefix": "orders-prod/test"}, "the environments prod and test share an s3_prefix"),
+        ({}, "samconfig --save --config-env test"),
+        ({"s3_prefix": "orders-prod-2"}, ""),
+        ({"s3_prefix": "orders-prod", "s3_bucket": "elsewhere"}, ""),
+        ({"s3_prefix": "orders-prod", "stack_name": "orders-prod", "region": "eu-west-1"}, ""),
+    ],
+)
+def test_save_gives_an_old_environment_its_own_folder_and_warns_about_shared_ones(
+    run: Run, file: Path, other: dict[str, str], warning: str
+) -> None:
+    prod = {"stack_name": "orders-prod", "s3_bucket": "orders-uploads"}
+    test = prod | {"stack_name": "orders-test"} | other
+    file.write_text(SHIPPED + format_environment("prod", **prod) + format_environment("test", **test))
+    status, _, notes = run("--save", "--config-env", "prod", role=PREFIX_ROLE)
+    assert (status, parse_settings(file.read_text(), "prod")["s3_prefix"]) == (0, "orders-prod")
+    first, *others = notes.splitlines()
+    assert "sam delete is safe for other stacks only if" in first
+    assert [warning in line for line in others] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize(
+    ("words", "environment", "stack"),
+    [([], "orders-etcd", "orders-etcd"), (["--config-env", "prod", "--stack", "db"], "prod", "orders-db")],
+)
+def test_account_with_only_a_prefix_role_gets_a_line_that_saves_an_environment(
+    run: Run, file: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], environment: str, stack: str
+) -> None:
+    monkeypatch.setattr(roles, "list_role_prefixes", lambda _: ["orders"])
+    status, _, notes = run("--save", "--tag", "team=a b", *words, role=None)
+    assert (status, file.read_text(encoding="utf-8")) == (1, SHIPPED)
+    assert " role" not in notes.replace("service roles", "")
+    monkeypatch.setattr(roles, "find_role_for_stack", lambda *_: PREFIX_ROLE)
+    assert main(shlex.split(notes.splitlines()[-1])[1:]) == 0
+    settings = parse_settings(file.read_text(encoding="utf-8"), environment)
+    assert (settings["stack_name"], settings["s3_prefix"], settings["tags"]) == (stack, stack, ["team=a b"])
+
+
+def test_operator_who_may_not_list_roles_is_told_about_prefixes(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(_: object) -> list[str]:
+        raise ClientError({"Error": {"Code": "AccessDenied"}}, "ListRoles")
+
+    monkeypatch.setattr(roles, "list_role_prefixes", deny)
+    assert "To use a role with a prefix, add --config-env" in run("--save", role=None)[2]
+
+
+def test_chosen_size_is_no_missing_setting_but_another_accounts_role_is(run: Run, file: Path) -> None:
+    run("--save")
+    file.write_text(file.read_text().replace("ClusterSize=3", "ClusterSize=7"))
+    assert run("--save")[1:] == ("The environment default of samconfig.toml lacks no setting.\n", "")
+    _, printed, notes = run("--save", stack=replace(STACK, options={"RoleARN": "arn:own-role"}))
+    assert "lacks no setting" not in printed
+    assert "changes ClusterSize from 5 to 7" in notes
+    assert "although it lacks arn:own-role" in notes
+
+
+@pytest.mark.parametrize("environment", ["default", "prod"])
+def test_save_leaves_a_comment_above_its_table(run: Run, file: Path, environment: str) -> None:
+    tables = [
+        '\n# Production\n[prod.global.parameters]\nstack_name = "etcd"\n',
+        "\n# Staging\n[staging.global]\n",
+    ]
+    file.write_text(SHIPPED + "".join(tables))
+    assert run("--save", "--config-env", environment)[0] == 0
+    assert all(table in file.read_text() for table in tables)
+    assert parse_settings(file.read_text(), environment)["role_arn"] == "arn:role"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_save_names_a_byte_order_mark(run: Run, file: Path, encoding: str) -> None:
+    file.write_text(SHIPPED, encoding=encoding)
+    assert "begins with a byte order mark" in run("--save")[2]
+
+
+def test_save_does_not_replace_a_read_only_file(
+    run: Run, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "access", lambda _, mode: mode != os.W_OK)  # root may write to any file.
+    assert "is read-only" in run("--save")[2]
+    assert file.read_text(encoding="utf-8") == SHIPPED
+
+
+def test_parameter_is_not_taken_for_a_vpc(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        run("--save", "ClusterSize=5")
+    assert "This command takes no stack parameters" in capsys.readouterr().err
