@@ -92,6 +92,11 @@ AWS_ERROR_ADVICE = (
         " samconfig` prints, or [name your own bucket](security.md#extend-the-service-role) in the role.",
     ),
     Advice(
+        ("is not authorized to perform…layer:…-DepLayer",),
+        "`sam sync` adds layers of its own, and is not meant for a stack that holds data. Do not extend the service"
+        " role for it. Run `sam build`, and then `sam deploy`.",
+    ),
+    Advice(
         ("role/etcd-resize/",),
         "The service role lacks a permission. Run `etcd-resize role`, and repeat the change. If the role was up"
         " to date, allow it the action that the message names, in its policies and in your service control"

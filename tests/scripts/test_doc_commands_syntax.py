@@ -22,7 +22,7 @@ from tests.support.checkout import doc_pages
 PAGES = [ROOT / page for page in doc_pages.DOC_PAGES]
 CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 INLINE_COMMAND_PATTERN = re.compile(r"`((?:make|sam|aws|etcd-resize) [^`]*)`")
-SAM_SUBCOMMANDS = {"build", "deploy", "delete", "logs", "remote invoke"}
+SAM_SUBCOMMANDS = {"build", "deploy", "delete", "logs", "sync", "remote invoke"}
 HIGH_LEVEL_AWS_COMMANDS = {
     ("cloudformation", "deploy"),
     ("s3", "cp"),
