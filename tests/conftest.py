@@ -49,6 +49,8 @@ USER_VARIABLES = re.compile(
 )
 """The environment variables that describe the user's AWS account, etcd cluster or terminal. ``ETCD_VERSION`` and
 ``ETCD_RESIZE_*`` are this project's own."""
+LOCAL_HOSTS = ("localhost", "127.0.0.1", "127.0.0.0/8", ".internal")
+"""The hosts of the tests' own servers, which must not be reached through the user's proxy."""
 
 
 def _get_test_folder(node_id: str) -> str:
@@ -123,6 +125,10 @@ def _isolate_from_user_settings(tmp_path_factory: pytest.TempPathFactory) -> Ite
         patch.setenv("AWS_CONFIG_FILE", os.devnull)
         patch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        # The proxy stays set, because some tests download packages.
+        exempt = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+        for name in ("no_proxy", "NO_PROXY") if exempt != "*" else ():
+            patch.setenv(name, ",".join(filter(None, (exempt, *LOCAL_HOSTS))))
         patch.setenv("TERM", "xterm")
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("settings")))
         yield
@@ -146,7 +152,8 @@ def _forbid_release_lookups() -> None:
                 pytest.fail(f"a test must not request {request.full_url}")
             return request
 
-    urllib.request.install_opener(urllib.request.build_opener(GitHubGuard))
+    # urllib does not understand the network in LOCAL_HOSTS, and the tests use it only for local servers.
+    urllib.request.install_opener(urllib.request.build_opener(GitHubGuard, urllib.request.ProxyHandler({})))
 
 
 @pytest.fixture
