@@ -19,6 +19,8 @@ from botocore.exceptions import (
     EndpointConnectionError,
     LoginRefreshRequired,
     NoCredentialsError,
+    SSOTokenLoadError,
+    TokenRetrievalError,
     UnauthorizedSSOTokenError,
 )
 
@@ -324,9 +326,9 @@ def _format_error(error: BaseException) -> str:
     """Return the message that the user sees for an exception."""
     text = str(error)
     match error:
-        case NoCredentialsError():
-            text = "you are not signed in to AWS: run aws login or aws configure, or name a --profile"
-        case LoginRefreshRequired() | UnauthorizedSSOTokenError():
+        case NoCredentialsError() | SSOTokenLoadError():
+            text = "you are not signed in to AWS: run aws login, aws sso login or aws configure, or name a --profile"
+        case LoginRefreshRequired() | TokenRetrievalError() | UnauthorizedSSOTokenError():
             text = EXPIRED_CREDENTIALS_MESSAGE
         case EndpointConnectionError():
             text = f"{text}. Check the name of the region, and your connection to the internet"

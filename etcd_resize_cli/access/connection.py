@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.model.membership import parse_host
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
 from etcd_resize_cli.access.keys import KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.account import Account
@@ -41,8 +45,28 @@ def download_certificates_and_build_etcdctl_exports(account: Account, stack: Sta
             destination.store_files(bundle)
         variables |= {name: str(folder / file) for name, file in BUNDLE_FILE_NAMES.items()}
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+    if note := describe_proxy(variables["ETCDCTL_ENDPOINTS"], os.environ):
+        print(note, file=sys.stderr)
     # etcdctl prefers SRV discovery to the endpoints.
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]
+
+
+def describe_proxy(endpoints: str, environment: Mapping[str, str]) -> str:
+    """Return a note if etcdctl may send its connections to an HTTP proxy, or else an empty string.
+
+    gRPC uses the proxy for HTTPS even without TLS. The variables are left alone, because the proxy may be the user's
+    only way into the VPC.
+    """
+    exempt = environment.get("NO_PROXY") or environment.get("no_proxy", "")
+    hosts = [
+        host
+        for host in map(parse_host, endpoints.split(","))
+        if not proxy_bypass_environment(host, {"no": exempt})
+    ]
+    if not (hosts and (environment.get("HTTPS_PROXY") or environment.get("https_proxy"))):
+        return ""
+    value = shlex.quote(",".join(filter(None, (exempt, *hosts))))
+    return f"Note: etcdctl uses the proxy in https_proxy. If its calls time out, run: export NO_PROXY={value}"
 
 
 def _describe_private_key_conflict(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:

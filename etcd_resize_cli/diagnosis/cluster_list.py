@@ -209,7 +209,7 @@ def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespa
         denials.dismiss(error)
         diagnosis = [findings.Finding("unknown", str(error))]
     health, state = situation.report, situation.state or "unknown"
-    command = findings.choose_next_command(diagnosis, options)
+    command = "" if findings.needs_connection(diagnosis) else findings.choose_next_command(diagnosis, options)
     if not command and (
         state != HEALTHY or any(finding.severity > findings.Severity.NOTICE for finding in diagnosis)
     ):

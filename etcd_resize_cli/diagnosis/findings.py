@@ -9,7 +9,7 @@ from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
 from etcd_resize.model.text import escape_text
-from etcd_resize_cli.diagnosis.actions import Action, format_actions, parse_actions
+from etcd_resize_cli.diagnosis.actions import Action, ExternalCommand, format_actions, parse_actions
 
 
 class Severity(IntEnum):
@@ -58,6 +58,14 @@ class Finding:
 def choose_next_command(findings: Iterable[Finding], options: str = "") -> str:
     """Return the command of the first finding that has one, with the user's global ``options``, or an empty string."""
     return format_actions(next((finding.actions for finding in findings if finding.actions), ()), options)
+
+
+def needs_connection(findings: Iterable[Finding]) -> bool:
+    """Return whether the next command is etcdctl, which takes its cluster from the shell, and not from an option."""
+    actions = next((finding.actions for finding in findings if finding.actions), ())
+    return any(
+        isinstance(action, ExternalCommand) and action.line.startswith("etcdctl ") for action in actions
+    )
 
 
 def serialize_finding(finding: Finding, options: str = "") -> dict[str, Any]:

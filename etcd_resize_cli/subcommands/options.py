@@ -27,9 +27,10 @@ def add_vpc_argument(command: argparse.ArgumentParser) -> None:
 
 
 def _parse_vpc_id(text: str) -> str:
-    if text and not text.startswith("vpc-"):
-        hint = ". This command takes no stack parameters" if "=" in text else ""
-        raise argparse.ArgumentTypeError(f"{text!r} is not the ID of a VPC, which begins with vpc-{hint}")
+    if "=" in text:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not the ID of a VPC. This command takes no stack parameters"
+        )
     return text
 
 

@@ -15,7 +15,12 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from botocore.exceptions import EndpointConnectionError, NoCredentialsError
+from botocore.exceptions import (
+    EndpointConnectionError,
+    NoCredentialsError,
+    SSOTokenLoadError,
+    TokenRetrievalError,
+)
 
 from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, build_parser, main
 from etcd_resize_cli.access import connection
@@ -196,9 +201,29 @@ def test_connect_unsets_srv_discovery_of_another_cluster() -> None:
 
 
 @pytest.mark.parametrize(
+    ("variables", "advice"),
+    [
+        ({}, ""),
+        ({"https_proxy": "http://proxy"}, "export NO_PROXY=a.c.internal,10.0.0.2"),
+        (
+            {"HTTPS_PROXY": "http://proxy", "no_proxy": "my.corp,.internal"},
+            "export NO_PROXY=my.corp,.internal,10.0.0.2",
+        ),
+        ({"https_proxy": "http://proxy", "NO_PROXY": "c.internal, 10.0.0.2"}, ""),
+        ({"https_proxy": "http://proxy", "no_proxy": "*"}, ""),
+    ],
+)
+def test_connect_says_how_to_bypass_a_proxy(variables: dict[str, str], advice: str) -> None:
+    note = connection.describe_proxy("https://a.c.internal:2379,https://10.0.0.2:2379", variables)
+    assert note.rpartition("run: ")[2] == advice
+
+
+@pytest.mark.parametrize(
     ("error", "advice"),
     [
         (NoCredentialsError(), "run aws login"),
+        (SSOTokenLoadError(error_msg="Token for work does not exist"), "aws sso login"),
+        (TokenRetrievalError(provider="sso", error_msg="Token has expired"), "sign in again"),
         (
             UnicodeEncodeError("utf-8", "K\udcc3\udcb6ln", 1, 3, "surrogates not allowed"),
             "use a UTF-8 locale",
