@@ -6,9 +6,13 @@ A route table is omitted if it already has a gateway endpoint for S3 that this p
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
 
-from etcd_resize.planning.vpc import ROUTE_TABLES_TAG, find_vpc_change_problem
+from etcd_resize.planning.vpc import (
+    ROUTE_TABLES_TAG,
+    Ec2Description,
+    find_route_table,
+    find_vpc_change_problem,
+)
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import CHANGING_ADDRESSES_WARNING
 from etcd_resize_cli.cloud.stacks import find_stack
@@ -22,7 +26,6 @@ DEFAULT_INSTANCE_TYPE = "t4g.small"
 RETAINED_NETWORK_PARAMETERS = ("VpcId", "SubnetIds", "ClientCidr")
 """The parameters that an existing stack keeps, because different subnets would replace its members."""
 
-Ec2Description = Mapping[str, Any]
 VPC_SPECIFIC_PARAMETERS = (
     *("VpcId", "SubnetIds", "RouteTableIds", "HostedZoneId", "ClientCidr", "ClientSecurityGroupId"),
     *("PrometheusSecurityGroupId", "ExistingSecurityGroupId"),
@@ -162,15 +165,6 @@ def find_route_tables_needing_s3_endpoint(
     }
     table_ids = [table["RouteTableId"] for subnet in subnets if (table := find_route_table(subnet, tables))]
     return list(dict.fromkeys(table for table in table_ids if table not in tables_with_endpoint))
-
-
-def find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Description | None:
-    """Return the subnet's own route table, or else the VPC's main one. Return None if EC2 shows neither."""
-    associated = [(association, table) for table in tables for association in table.get("Associations", ())]
-    explicit_tables = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
-    return next(
-        iter(explicit_tables or [table for candidate, table in associated if candidate.get("Main")]), None
-    )
 
 
 def may_route_to_internet(table: Ec2Description | None) -> bool:

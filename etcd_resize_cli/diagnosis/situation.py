@@ -58,6 +58,8 @@ class Situation:
     """The problems caused by an availability zone that has an outage or no capacity."""
     layout_warning: Problem | None = None
     """The warning that the loss of one zone would cost the quorum."""
+    placement_problems: Sequence[Problem] = ()
+    """The reasons why the stack's subnets or instance type keep members from being replaced."""
     options: str = ""
     """The user's global options, such as ``--stack``, which an advised command must repeat."""
     name: str = ""

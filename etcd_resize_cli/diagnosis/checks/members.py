@@ -358,6 +358,7 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
     here. It returns from a file of parameters, or when an upgrade fails after the old members have left. Such an
     upgrade can also leave the recorded version outdated, which new members may get if no parameter selects one.
     """
+    yield from (Finding.from_problem(problem, Severity.WARNING) for problem in situation.placement_problems)
     if problems := situation.report.select_problems("join"):
         yield from (Finding.from_problem(problem, Severity.WARNING) for problem in problems)
         return

@@ -23,7 +23,7 @@ from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type
-from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
+from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone, split_list_parameter
 
 NO_CAPACITY_PATTERN = re.compile(
     r"sufficient \S+ capacity in the Availability Zone(?: you requested \((?P<zone>[\w-]+)\))?"
@@ -307,3 +307,34 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         f"spread the members when {' and '.join(impaired)} works again" if impaired else "spread the members"
     )
     return Problem("zone", text, remedy, command)
+
+
+def find_placement_problems(layout: Layout) -> list[Problem]:
+    """Return the values of ``SubnetIds`` and ``InstanceType`` with which members certainly cannot be replaced.
+
+    A deleted endpoint of a table in ``RouteTableIds`` is left out, because it is reported as a deleted resource.
+    """
+    network, listed = layout.network, split_list_parameter(layout.parameters.get("RouteTableIds", ""))
+    subnets = filter(None, map(network.subnets.get, split_list_parameter(layout.parameters["SubnetIds"])))
+    problems = []
+    if tables := {
+        subnet.id: subnet.route_table
+        for subnet in subnets
+        if subnet.lacks_s3_route and subnet.route_table not in listed
+    }:
+        assignment = f"RouteTableIds={','.join(dict.fromkeys((*listed, *tables.values())))}"
+        text = f"a new member could not join, because there is no route to S3 from {', '.join(tables)} in SubnetIds"
+        remedy = f"restore that route, or set {assignment}"
+        problems.append(Problem("join", text, remedy, format_command("etcd-resize", "deploy", assignment)))
+    zones = {member: layout.get_subnet(member).zone for member in layout.member_names}
+    if stranded := {
+        member: zone
+        for member, zone in zones.items()
+        if zone in network.zone_names.values() and zone not in network.offering_zones
+    }:
+        text = (
+            f"{', '.join(stranded)} could not be replaced, because AWS does not offer the InstanceType"
+            f" {layout.parameters['InstanceType'].strip()} in {', '.join(sorted({*stranded.values()}))}"
+        )
+        problems.append(Problem("join", text, "deploy with another InstanceType"))
+    return problems

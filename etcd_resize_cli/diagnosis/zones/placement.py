@@ -34,6 +34,8 @@ class Subnet:
     """Whether the stack may manage the S3 gateway endpoint of the route table, because it has no foreign one."""
     has_nat_route: bool = False
     """Whether the subnet has a default route that works without a public address."""
+    lacks_s3_route: bool = False
+    """Whether it is certain that the proxy function, which has no public address, cannot reach S3 from the subnet."""
 
 
 @dataclass(frozen=True)

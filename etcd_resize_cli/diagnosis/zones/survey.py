@@ -11,9 +11,10 @@ from typing import Any
 from etcd_resize.aws import paginate
 from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
 from etcd_resize.model.text import format_command
+from etcd_resize.planning.vpc import Ec2Description, find_route_table, lacks_route_to_s3
 from etcd_resize_cli.cloud import denials, networks, power_failures
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.networks import Ec2Description, list_zones_offering_instance_type
+from etcd_resize_cli.cloud.networks import list_zones_offering_instance_type
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
@@ -65,7 +66,7 @@ def parse_subnet(
 ) -> Subnet:
     """Convert EC2's description of a subnet, given the route tables and the endpoints of its VPC."""
     subnet_id = subnet["SubnetId"]
-    table = networks.find_route_table(subnet_id, tables) or {}
+    table = find_route_table(subnet_id, tables) or {}
     is_public = networks.may_route_to_internet(table) if "Routes" in table else None
     has_default_route = any(
         route.get("DestinationCidrBlock") == "0.0.0.0/0"
@@ -84,6 +85,7 @@ def parse_subnet(
         subnet.get("AvailableIpAddressCount", 0) if is_usable else 0,
         is_own and bool(networks.find_route_tables_needing_s3_endpoint([subnet_id], tables, endpoints)),
         has_default_route,
+        lacks_route_to_s3(table, endpoints, account_id),
     )
 
 
@@ -149,6 +151,9 @@ def add_zone_findings(
         failed_zones=failed_zones,
         zone_problems=problems,
         layout_warning=findings.find_layout_warning(situation, layout),
+        placement_problems=findings.find_placement_problems(layout)
+        if layout and not stack.is_changing
+        else (),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from etcd_resize.aws import (
@@ -11,6 +11,7 @@ from etcd_resize.aws import (
     find_instances,
     format_tags,
     lazy_client,
+    paginate,
     parse_tags,
     translate_aws_errors,
 )
@@ -24,6 +25,8 @@ from etcd_resize.planning.vpc import (
     MoveRouteTables,
     TagEndpoint,
     UntagEndpoint,
+    find_route_table,
+    lacks_route_to_s3,
 )
 
 _DELETED_ENDPOINT_STATES = ("deleting", "deleted")
@@ -43,6 +46,11 @@ class NetworkInterfaces:
         members = self._find_member_instances(provider, stack_id)
         return {member["VpcId"] for member in members if member.get("VpcId")}
 
+    def find_member_subnets(self, provider: str, stack_id: str) -> set[str]:
+        """Return the subnet IDs of the stack's instances, except for the terminated ones."""
+        members = self._find_member_instances(provider, stack_id)
+        return {member["SubnetId"] for member in members if member.get("SubnetId")}
+
     def _find_member_instances(self, provider: str, stack_id: str) -> list[dict[str, Any]]:
         tagged = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
         return [instance for instance in tagged if is_from_nested_stack(instance, stack_id)]
@@ -61,6 +69,25 @@ class NetworkInterfaces:
         with translate_aws_errors(f"look up the subnet {subnet}"):
             response = self._ec2.describe_subnets(SubnetIds=[subnet])["Subnets"]
         return bool(response[0]["MapPublicIpOnLaunch"])
+
+    def find_route_tables_without_s3(
+        self, subnets: Collection[str], account_id: str, *, public: bool
+    ) -> dict[str, str]:
+        """Return the ID of the route table of each of these subnets that certainly cannot reach S3.
+
+        The subnets must belong to one VPC. ``public`` says whether the members may have public addresses.
+        """
+        with translate_aws_errors("look up the routes of the subnets"):
+            described = self._ec2.describe_subnets(Filters=[{"Name": "subnet-id", "Values": sorted(subnets)}])
+            filters = [{"Name": "vpc-id", "Values": [subnet["VpcId"] for subnet in described["Subnets"][:1]]}]
+            tables = [*paginate(self._ec2, "describe_route_tables", "RouteTables", Filters=filters)]
+            endpoints = [*paginate(self._ec2, "describe_vpc_endpoints", "VpcEndpoints", Filters=filters)]
+        return {
+            subnet["SubnetId"]: table["RouteTableId"]
+            for subnet in described["Subnets"]
+            if (table := find_route_table(subnet["SubnetId"], tables))
+            and lacks_route_to_s3(table, endpoints, account_id, public=public)
+        }
 
     def set_public_address(self, interface: str, *, public: bool) -> None:
         """Add or remove the public address of a network interface. This also works while its instance is running."""

@@ -1,13 +1,15 @@
-"""Plan the S3 gateway endpoint that the stacks in a VPC share. This module does no I/O."""
+"""Decide how a stack's subnets reach S3, and plan the gateway endpoint that stacks share. This module does no I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.records import parse_stack_name
+
+Ec2Description: TypeAlias = Mapping[str, Any]
 
 
 def find_vpc_change_problem(current: str, requested: str) -> Problem | None:
@@ -18,6 +20,74 @@ def find_vpc_change_problem(current: str, requested: str) -> Problem | None:
         "refused",
         f"VpcId cannot be changed, because members in {requested} could not reach those in {current}",
         f"set VpcId={current} and its subnets again, or restore a snapshot into a new stack in the other VPC",
+    )
+
+
+def find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Description | None:
+    """Return the subnet's own route table, or else the VPC's main one. Return None if EC2 shows neither."""
+    associated = [(association, table) for table in tables for association in table.get("Associations", ())]
+    explicit_tables = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
+    return next(
+        iter(explicit_tables or [table for candidate, table in associated if candidate.get("Main")]), None
+    )
+
+
+def lacks_route_to_s3(
+    table: Ec2Description | None,
+    endpoints: Iterable[Ec2Description],
+    account_id: str,
+    *,
+    public: bool = False,
+) -> bool:
+    """Return whether the subnets of a route table certainly cannot reach S3, given the endpoints of their VPC.
+
+    Any route to a NAT gateway, to an appliance or to another network may lead to S3. An internet gateway does so
+    only from a ``public`` address. The endpoints of a VPC that belongs to another account are unknown.
+    """
+    if not table or not table.get("Routes") or table.get("OwnerId", account_id) != account_id:
+        return False
+    has_endpoint = any(
+        endpoint["ServiceName"].endswith(".s3")
+        and (
+            endpoint["VpcEndpointType"] != "Gateway"
+            or table["RouteTableId"] in endpoint.get("RouteTableIds", ())
+        )
+        for endpoint in endpoints
+    )
+    return not (has_endpoint or any(_may_lead_to_s3(route, public=public) for route in table["Routes"]))
+
+
+def _may_lead_to_s3(route: Ec2Description, *, public: bool) -> bool:
+    """Return whether a route can carry IPv4 out of the VPC, other than to the gateway endpoint of some service."""
+    gateway = route.get("GatewayId") or ""
+    return not (
+        route.get("State") == "blackhole"
+        or route.get("DestinationIpv6CidrBlock")
+        or gateway == "local"
+        or (gateway.startswith("igw-") and not public)
+        or (gateway.startswith("vpce-") and route.get("DestinationPrefixListId"))
+    )
+
+
+def find_subnet_move_problem(
+    before: Collection[str], after: Collection[str], tables_without_s3: Mapping[str, str]
+) -> Problem | None:
+    """Return a problem if a change of ``SubnetIds`` adds a subnet that cannot reach S3, or otherwise None.
+
+    ``tables_without_s3`` maps each such subnet to its route table. If none of the previous subnets could reach S3
+    either, the change introduces no obstacle.
+    """
+    added = {
+        subnet: tables_without_s3[subnet]
+        for subnet in after
+        if subnet in tables_without_s3 and subnet not in before
+    }
+    if not added or all(subnet in tables_without_s3 for subnet in before):
+        return None
+    return Problem(
+        "refused",
+        f"there is no route to S3 from {', '.join(added)}, so no member could start there",
+        f"add {','.join(dict.fromkeys(added.values()))} to RouteTableIds, or choose other SubnetIds",
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import pytest
 
@@ -17,6 +18,8 @@ from etcd_resize.planning.vpc import (
     MoveRouteTables,
     TagEndpoint,
     UntagEndpoint,
+    find_subnet_move_problem,
+    lacks_route_to_s3,
     plan_acquire_s3_endpoint,
     plan_release_s3_endpoint,
 )
@@ -216,3 +219,65 @@ def test_route_tables_beyond_tag_length_limit_are_still_attached() -> None:
     assert STACK_TAG_PREFIX + "etcd" in endpoint.tags
     vpc.delete(STACK_A)
     assert len(vpc.endpoints) == 1
+
+
+S3_GATEWAY = {
+    "ServiceName": "com.amazonaws.eu-west-1.s3",
+    "VpcEndpointType": "Gateway",
+    "RouteTableIds": ["rtb-1"],
+}
+
+
+@pytest.mark.parametrize(
+    ("route", "endpoint", "is_cut_off"),
+    [
+        ({"GatewayId": "local"}, None, True),
+        ({"GatewayId": "igw-1"}, None, True),
+        ({"NatGatewayId": "nat-1", "State": "blackhole"}, None, True),
+        ({"EgressOnlyInternetGatewayId": "eigw-1", "DestinationIpv6CidrBlock": "::/0"}, None, True),
+        (
+            {"GatewayId": "vpce-1", "DestinationPrefixListId": "pl-1"},
+            S3_GATEWAY | {"ServiceName": "a.dynamodb"},
+            True,
+        ),
+        ({"GatewayId": "local"}, S3_GATEWAY | {"RouteTableIds": ["rtb-2"]}, True),
+        ({"GatewayId": "local"}, S3_GATEWAY, False),
+        ({"GatewayId": "local"}, S3_GATEWAY | {"VpcEndpointType": "Interface", "RouteTableIds": []}, False),
+        ({"NatGatewayId": "nat-1", "State": "active"}, None, False),
+        ({"TransitGatewayId": "tgw-1"}, None, False),
+        ({"GatewayId": "vgw-1"}, None, False),
+        ({"GatewayId": "vpce-1", "DestinationCidrBlock": "0.0.0.0/0"}, None, False),
+        ({"TargetOfTheFuture": "new-1"}, None, False),
+    ],
+)
+def test_subnet_is_cut_off_from_s3_only_if_no_route_or_endpoint_may_lead_there(
+    route: dict[str, str], endpoint: dict[str, Any] | None, *, is_cut_off: bool
+) -> None:
+    table = {"RouteTableId": "rtb-1", "OwnerId": "1", "Routes": [{"GatewayId": "local"}, route]}
+    assert lacks_route_to_s3(table, filter(None, [endpoint]), "1") == is_cut_off
+
+
+def test_public_address_and_unknown_routes_are_no_obstacle() -> None:
+    table = {"RouteTableId": "rtb-1", "OwnerId": "1", "Routes": [{"GatewayId": "igw-1"}]}
+    assert not lacks_route_to_s3(table, [], "1", public=True)
+    assert not lacks_route_to_s3(table, [], "another account")
+    assert not lacks_route_to_s3({"RouteTableId": "rtb-1"}, [], "1")
+    assert not lacks_route_to_s3(None, [], "1")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "remedy"),
+    [
+        ("a", "x", "add rtb-x to RouteTableIds"),
+        ("a", "axy", "add rtb-x,rtb-y to RouteTableIds"),
+        ("ax", "axy", "add rtb-y to RouteTableIds"),
+        ("ax", "bx", ""),
+        ("x", "y", ""),
+        ("x", "a", ""),
+    ],
+)
+def test_move_is_refused_only_for_an_obstacle_that_it_introduces(
+    before: str, after: str, remedy: str
+) -> None:
+    problem = find_subnet_move_problem([*before], [*after], {"x": "rtb-x", "y": "rtb-y"})
+    assert (problem.remedy.partition(", or")[0] if problem else "") == remedy

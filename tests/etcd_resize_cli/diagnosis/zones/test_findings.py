@@ -23,6 +23,7 @@ from etcd_resize_cli.diagnosis.zones.findings import (
     ZoneObservations,
     diagnose_failed_zones,
     find_layout_warning,
+    find_placement_problems,
     find_zone_failures,
 )
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
@@ -232,3 +233,30 @@ def test_only_errors_of_ec2_itself_are_remembered_until_a_start_succeeds(
         with power_failures.record("i-1", action):  # type: ignore[arg-type]
             pass
         assert bool(power_failures.read("i-1")) == is_kept
+
+
+def advise_on_placement(layout: Layout) -> tuple[str, str]:
+    problems = diagnose_problems(
+        replace(build_situation(layout), placement_problems=find_placement_problems(layout))
+    )
+    return "\n".join(map(str, problems)), choose_next_command(problems)
+
+
+def test_subnet_without_a_route_to_s3_is_named_unless_the_stack_manages_its_endpoint() -> None:
+    extra = [Subnet("c", "c", route_table="private", lacks_s3_route=True)]
+    text, command = advise_on_placement(
+        build_layout("a,b,c", extra=extra, parameters={"RouteTableIds": "main"})
+    )
+    assert "no route to S3 from c in SubnetIds" in text
+    assert command == "etcd-resize deploy RouteTableIds=main,private"
+    assert not find_placement_problems(
+        build_layout("a,b,c", extra=extra, parameters={"RouteTableIds": "private"})
+    )
+    assert not find_placement_problems(build_layout("a,b", extra=extra))
+
+
+def test_instance_type_that_the_zone_of_a_member_does_not_offer_is_named() -> None:
+    layout = build_layout("a,b,unknown")
+    assert not find_placement_problems(layout)
+    text, _ = advise_on_placement(replace(layout, network=replace(layout.network, offering_zones="a")))
+    assert "etcd-2 could not be replaced, because AWS does not offer the InstanceType t4g.small in b" in text
