@@ -17,9 +17,8 @@ from rich.console import Console
 from bench.commands import measure_resize_commands
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
 from bench.page import render_analysis, render_tables
-from bench.restore import measure_restores
+from bench.restore import RestoreCase, measure_restores
 from bench.results import (
-    STACK_METHOD,
     summarize_command_measurements,
     summarize_growth_measurements,
     summarize_restore_measurements,
@@ -31,7 +30,6 @@ from playground.host import tools
 
 STEAL_WARNING_PERCENT = 10
 RESIZE_LINE = "round {round}, {way}: {seconds:.1f} s, CPU time {processor_seconds:.1f} s"
-RESTORE_LINE = "restore of {megabytes} MB, round {round}, {way}: {seconds:.1f} s"
 GROWTH_LINE = "{megabytes} MB, round {round}, {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
 
 
@@ -62,11 +60,9 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(RESIZE_LINE.format(**resize))
         if options.rounds or options.restores:
             playground.package()
-        for restore in measure_restores(playground, folder, dict(options.restores), echo):
-            restores.append(restore)
-            echo(RESTORE_LINE.format(**restore))
-            if restore["way"] == STACK_METHOD:  # The round is complete. A later failure must not lose it.
-                save_result()
+        for round_measurements in measure_restores(playground, folder, dict(options.restores), echo):
+            restores.extend(round_measurements)
+            save_result()  # A later failure must not lose this round.
         for growth in measure_cluster_growths(
             playground, folder, dict(options.rounds), options.releases, echo
         ):
@@ -144,11 +140,11 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--restores",
-        type=_parse_rounds,
+        type=_parse_restore_rounds,
         nargs="*",
-        default=[(200, 3), (2000, 1)],
-        metavar="MEGABYTES=ROUNDS",
-        help="the amount of data, and how often the stack and a bare script each restore it",
+        default=[_parse_restore_rounds(text) for text in ("3x200=3", "3x1000=3", "1x2000=1")],
+        metavar="MEMBERSxMEGABYTES=ROUNDS",
+        help="the size of a cluster, and how often the stack, release 0.10 and a bare script each restore it",
     )
     parser.add_argument(
         "--commands",
@@ -170,6 +166,13 @@ def _parse_rounds(text: str) -> tuple[int, int]:
     """Parse ``MEGABYTES=ROUNDS`` into a pair of integers."""
     megabytes, _, rounds = text.partition("=")
     return int(megabytes), int(rounds)
+
+
+def _parse_restore_rounds(text: str) -> tuple[RestoreCase, int]:
+    """Parse ``MEMBERSxMEGABYTES=ROUNDS``. Without ``MEMBERSx``, the cluster has one member."""
+    members, _, rest = text.rpartition("x")
+    megabytes, rounds = _parse_rounds(rest)
+    return RestoreCase(int(members or 1), megabytes), rounds
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -10,6 +11,8 @@ from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
 from playground.host import tools
 from playground.load.world import World
 from scripts.interface.files import get_archive_version, list_release_archives
+
+_START_COMMAND = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
 
 
 def extract_baseline(version: str, folder: Path) -> None:
@@ -23,11 +26,18 @@ def extract_baseline(version: str, folder: Path) -> None:
 
 
 def deploy_baseline(world: World, folder: Path, parameters: Mapping[str, str]) -> None:
-    """Build the version in ``folder``, and create the stack with it."""
+    """Build the version in ``folder`` unless it is already built, and create the stack with it."""
     build = folder / "build"
     options = ("--template-file", str(folder / "template.yaml"), "--build-dir", str(build))
-    world.playground.run_command("sam", "build", *options, timeout=SAM_TIMEOUT_SECONDS)
+    if not (build / "template.yaml").exists():
+        world.playground.run_command("sam", "build", *options, timeout=SAM_TIMEOUT_SECONDS)
     parameters = {"ClusterName": world.stack, "StabilizationSeconds": "0", **parameters}
     deployment = world.playground.deploy(world.stack, parameters, template=build / "template.yaml")
     if not deployment.ok:
         raise PlaygroundError(f"{world.stack} is in {deployment.status}: {deployment.reason}")
+
+
+def build_cli_command(source: Path, *arguments: str) -> tuple[str, ...]:
+    """Return the command line that runs ``etcd-resize`` of the version in the folder ``source``."""
+    python = ("env", f"PYTHONPATH={source}:{source}/functions", sys.executable, "-P")
+    return (*python, "-c", _START_COMMAND, *arguments)

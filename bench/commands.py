@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench.results import ETCD_RESIZE_COMMAND, SAM_COMMAND
+from bench.sampling import rotate_for_round
 from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World
@@ -34,7 +35,7 @@ def measure_resize_commands(playground: Playground, rounds: int) -> Iterator[dic
         ETCD_RESIZE_COMMAND: [["etcd-resize", "resize", size] for size in TARGET_SIZES],
     }
     for round_number in range(1, rounds + 1):
-        for tool, commands in commands_by_tool.items():
+        for tool, commands in rotate_for_round(commands_by_tool.items(), round_number):
             started_at, cpu_before = time.monotonic(), _get_child_cpu_seconds()
             for command in commands:
                 playground.run_command(*command, timeout=SAM_TIMEOUT_SECONDS)

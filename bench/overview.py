@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import io
 import os
-import statistics
 import sys
 import time
 from contextlib import redirect_stdout
@@ -21,6 +20,7 @@ from botocore.awsrequest import AWSResponse
 from botocore.httpsession import URLLib3Session
 from urllib3 import HTTPResponse
 
+from bench.sampling import compute_spread, format_spread, rotate_for_round
 from etcd_resize_cli.__main__ import main as run_command
 from etcd_resize_cli.cloud import stacks
 from playground.client.local import Playground
@@ -28,6 +28,7 @@ from playground.host import tools
 from playground.load.world import World
 
 LATENCY_SECONDS, CLUSTER_COUNT, ROUNDS = 0.05, 10, 7
+MAX_LIST_RATIO = 2
 LONG_LATENCY_SECONDS = 1.0
 """A latency so high that a call which starts after another one has finished must have been waiting for it."""
 
@@ -92,18 +93,19 @@ def main() -> int:
         replayer = ResponseReplayer()
         for subcommand in ("list", "status"):
             replayer.measure_command(subcommand, 0.0)
-    rounds = [
-        [replayer.measure_command("list", LATENCY_SECONDS, count).seconds for count in (1, CLUSTER_COUNT)]
-        for _ in range(ROUNDS)
-    ]
-    one_cluster_seconds, many_clusters_seconds = map(statistics.median, zip(*rounds, strict=True))
+    samples: dict[int, list[float]] = {1: [], CLUSTER_COUNT: []}
+    for round_number in range(1, ROUNDS + 1):
+        for count in rotate_for_round(samples, round_number):
+            samples[count].append(replayer.measure_command("list", LATENCY_SECONDS, count).seconds)
+    one_cluster, many_clusters = map(compute_spread, samples.values())
+    ratio = many_clusters["median"] / one_cluster["median"]
     status = replayer.measure_command("status", LONG_LATENCY_SECONDS)
     sys.stdout.write(
-        f"list: {one_cluster_seconds:.2f} s for one cluster, {many_clusters_seconds:.2f} s for {CLUSTER_COUNT}:"
-        f" {many_clusters_seconds / one_cluster_seconds:.2f} times as long\n"
+        f"list: {format_spread(one_cluster, 2)} s for one cluster, {format_spread(many_clusters, 2)} s for"
+        f" {CLUSTER_COUNT}: {ratio:.2f} times as long\n"
         f"status: {status.calls} calls, of which {status.chain} are sequential\n"
     )
-    return int(many_clusters_seconds > 2 * one_cluster_seconds)
+    return int(ratio > MAX_LIST_RATIO)
 
 
 if __name__ == "__main__":

@@ -11,12 +11,15 @@ from typing import Any
 
 from bench.restore_profile import STEPS
 from bench.results import (
-    MAX_RESTORE_RATIO,
     MAX_SAM_TO_COMMAND_RATIO,
     MAX_STACK_TO_SCRIPT_RATIO,
     PROVIDER_MEGABYTES,
     PROVIDER_TIMEOUT_SECONDS,
+    RESTORE_BASELINE,
+    SCRIPT_METHOD,
+    STACK_METHOD,
 )
+from bench.sampling import format_spread
 from playground.host import tools
 
 PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
@@ -27,6 +30,7 @@ GROWTH_TABLE_MARKER, END_MARKER = (
 )
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
+RESTORE_CASE_CELL = "{members} x {megabytes} MB"
 PROFILE_CELL = "{seconds:.1f} ({function_cpu_seconds:.1f}, {server_cpu_seconds:.1f})"
 GROWTH_TABLE_HEADER = (
     "data",
@@ -45,11 +49,11 @@ def render_growth_table(result: Mapping[str, Any]) -> list[str]:
         (
             f"{row['megabytes']} MB",
             str(row["rounds"]),
-            f"{row['script_seconds']:.1f}",
-            f"{row['stack_seconds']:.1f}",
-            f"**{row['stack_seconds'] / row['script_seconds']:.2f}**",
-            f"{row['script_write']:.2f} (at most {row['script_longest_write']:.2f})",
-            f"{row['stack_write']:.2f} (at most {row['stack_longest_write']:.2f})",
+            format_spread(row["script_seconds"]),
+            format_spread(row["stack_seconds"]),
+            f"**{row['ratio']:.2f}**",
+            format_spread(row["script_write"], 2),
+            format_spread(row["stack_write"], 2),
         )
         for row in result["growths"]
     ]
@@ -60,7 +64,12 @@ def render_command_table(result: Mapping[str, Any]) -> list[str]:
     """Return a Markdown table that compares the durations of `sam deploy` and `etcd-resize resize`."""
     commands = result["commands"]
     rows = [
-        (f"`{tool}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
+        (
+            f"`{tool}`",
+            str(commands["rounds"]),
+            format_spread(row["seconds"]),
+            format_spread(row["processor_seconds"]),
+        )
         for tool, row in commands["ways"].items()
     ]
     table = _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows)
@@ -68,20 +77,20 @@ def render_command_table(result: Mapping[str, Any]) -> list[str]:
 
 
 def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
-    """Return Markdown tables that compare ``etcd-resize restore`` with a bare script, and with Lambda's limits."""
+    """Return Markdown tables that compare ``etcd-resize restore`` with the other methods and with Lambda's limits."""
     restores = result["restores"]
     header = (
-        *("data", "rounds", "down with the script, s", "down with the command, s"),
-        *("ratio", "whole command, s"),
+        *("members x data", "rounds", "gap, script, s", f"gap, {RESTORE_BASELINE}, s", "gap, command, s"),
+        *("ratio to the script", f"ratio to {RESTORE_BASELINE}", "whole command, s"),
     )
     rows = [
         (
-            f"{row['megabytes']} MB",
+            RESTORE_CASE_CELL.format(**row),
             str(row["rounds"]),
-            f"{row['script_seconds']:.1f}",
-            f"{row['downtime_seconds']:.1f}",
-            f"**{row['downtime_seconds'] / row['script_seconds']:.2f}**",
-            f"{row['stack_seconds']:.1f}",
+            *(format_spread(row["gaps"][way]) for way in (SCRIPT_METHOD, RESTORE_BASELINE, STACK_METHOD)),
+            f"**{row['script_ratio']:.2f}**",
+            f"**{row['baseline_ratio']:.2f}**",
+            format_spread(row["command_seconds"]),
         )
         for row in restores
     ]
@@ -97,8 +106,8 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
     )
     lines = [*_render_profile_table(restores), ""] if restores else []
     lines += [
-        f"In the same run, release {release} took {row[f'{release}_seconds']:.1f} s with {row['megabytes']} MB, and"
-        f" its longest write {row[f'{release}_write']:.2f} s."
+        f"In the same run, release {release} took {format_spread(row[f'{release}_seconds'])} s with"
+        f" {row['megabytes']} MB, and its longest write {format_spread(row[f'{release}_write'], 2)} s."
         for row in growths
         for release in row["releases"]
     ]
@@ -109,10 +118,9 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
         if not row["reached"]
     ]
     lines += [
-        f"Goal missed with {row['megabytes']} MB: a restore keeps etcd down at most {MAX_RESTORE_RATIO:g} times as"
-        " long as the script."
+        f"Goal missed with {RESTORE_CASE_CELL.format(**row)}: {goal}."
         for row in restores
-        if not row["reached"]
+        for goal in row["missed_goals"]
     ]
     if commands and not commands["reached"]:
         lines.append(
@@ -123,13 +131,13 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
 
 def _render_lambda_usage_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
     header = (
-        *("data", "CPU time of the Lambda functions, s"),
+        *("members x data", "CPU time of the Lambda functions, s"),
         f"estimate for Lambda, s (limit: {PROVIDER_TIMEOUT_SECONDS} for each invocation)",
         f"highest peak memory, MB (limit: {PROVIDER_MEGABYTES})",
     )
     rows = [
         (
-            f"{row['megabytes']} MB",
+            RESTORE_CASE_CELL.format(**row),
             f"{row['function_cpu_seconds']:.1f}",
             f"{row['lambda_seconds']:.0f}",
             f"{row['function_peak_megabytes']:.0f}",
@@ -140,7 +148,7 @@ def _render_lambda_usage_table(restores: Sequence[Mapping[str, Any]]) -> list[st
 
 
 def _render_profile_table(restores: Sequence[Mapping[str, Any]]) -> list[str]:
-    header = ("step", *(f"{row['megabytes']} MB, s" for row in restores))
+    header = ("step", *(f"{RESTORE_CASE_CELL.format(**row)}, s" for row in restores))
     rows = [
         (f"{number}. {step}", *(PROFILE_CELL.format(**row["profile"][step]) for row in restores))
         for number, step in enumerate(STEPS, 1)
@@ -160,11 +168,8 @@ def format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[st
 def _render_table(
     result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]]
 ) -> list[str]:
-    return [
-        f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
-        "",
-        *format_rows(header, rows),
-    ]
+    setting = f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}."
+    return [f"{setting} Figures are medians, with the range in parentheses.", "", *format_rows(header, rows)]
 
 
 def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:

@@ -14,6 +14,7 @@ import json
 import multiprocessing
 import os
 import re
+import shutil
 import subprocess
 import tempfile
 import time
@@ -22,12 +23,15 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from bench.results import MEGABYTES_PER_VCPU, PROVIDER_MEGABYTES
+from bench.sampling import compute_spread, format_spread, rotate_for_round
 from bench.snapshot_check import TRANSACTION_KEYS, write_keys
 from etcd_resize.model.membership import Identity, build_client_url
 from etcd_resize.model.records import State, StoredSettings
@@ -216,20 +220,23 @@ def _read_cpu_seconds() -> float:
     return time.thread_time() + times.children_user + times.children_system
 
 
-def print_results(functions: Measurement, manual: Measurement) -> None:
-    """Print both measurements as a Markdown table, and the figures that follow from them."""
+def print_results(functions: Sequence[Measurement], manual: Sequence[Measurement]) -> None:
+    """Print the measurements of both ways as a Markdown table, and the figures that follow from them."""
     print("| way | time, s | CPU time, s | peak memory, MB | other client's writes | failed | longest, s |")
     print("| --- " * 7 + "|")
-    for name, result in (("`restore --prefix`", functions), ("manual", manual)):
-        writes = result.writes
+    for name, runs in (("`restore --prefix`", functions), ("manual", manual)):
+        write_seconds = [seconds for run in runs for seconds in run.writes.seconds]
         print(
-            f"| {name} | {result.seconds:.0f} | {result.cpu_seconds:.0f} | {result.peak_memory_mb:,.0f}"
-            f" | {len(writes.seconds):,} | {writes.failures} | {max(writes.seconds, default=0):.2f} |"
+            f"| {name} | {format_spread(compute_spread(run.seconds for run in runs), 0)}"
+            f" | {format_spread(compute_spread(run.cpu_seconds for run in runs), 0)}"
+            f" | {max(run.peak_memory_mb for run in runs):,.0f} | {len(write_seconds):,}"
+            f" | {sum(run.writes.failures for run in runs)} | {max(write_seconds, default=0):.2f} |"
         )
+    ratio = median(run.seconds for run in functions) / median(run.seconds for run in manual)
+    lambda_seconds = median(run.cpu_seconds for run in functions) * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES
     print(
-        f"\n`restore --prefix` takes {functions.seconds / manual.seconds:.2f} times as long as the manual way. On"
-        " Lambda, its CPU time amounts to about"
-        f" {functions.cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES:.0f} seconds."
+        f"\n`restore --prefix` takes {ratio:.2f} times as long as the manual way. On Lambda, its CPU time amounts to"
+        f" about {lambda_seconds:.0f} seconds."
     )
 
 
@@ -238,6 +245,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.prefix_restore", description=__doc__)
     parser.add_argument("--keys", type=int, default=100_000, help="under the prefix (default: %(default)s)")
     parser.add_argument("--other-keys", type=int, default=640_000, help="(default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="how often each way runs (default: %(default)s)"
+    )
     parser.add_argument("--network", default="127.76.200", help="the first three octets of etcd's addresses")
     options = parser.parse_args(arguments)
     etcd, address, temporary = tools.find_etcd(), f"{options.network}.11", f"{options.network}.12"
@@ -249,18 +259,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print("filling etcd", flush=True)
         fill_and_save_snapshot(etcd, address, snapshot, options.keys, options.other_keys)
         print(f"restoring {options.keys:,} keys from {snapshot.stat().st_size / 1e9:.2f} GB", flush=True)
-        functions = measure_restore(address, lambda: restore_with_functions(member, folder / "s3", snapshot))
-        print("restoring them the manual way", flush=True)
-        manual = measure_restore(
-            address, lambda: restore_manually(etcd, folder / "manual", snapshot, address, temporary)
+        scratch, functions, manual = folder / "scratch", list[Measurement](), list[Measurement]()
+        ways = (
+            ("with the functions", partial(restore_with_functions, member, scratch, snapshot), functions),
+            (
+                "the manual way",
+                partial(restore_manually, etcd, scratch, snapshot, address, temporary),
+                manual,
+            ),
         )
+        for round_number in range(1, options.rounds + 1):
+            for description, restore, runs in rotate_for_round(ways, round_number):
+                print(f"round {round_number}: {description}", flush=True)
+                runs.append(measure_restore(address, restore))
+                shutil.rmtree(scratch)
     print_results(functions, manual)
-    is_complete = functions.restored_keys == manual.restored_keys == options.keys
-    return (
-        0
-        if is_complete and not functions.writes.failures and functions.peak_memory_mb < PROVIDER_MEGABYTES
-        else 1
+    is_complete = all(run.restored_keys == options.keys for run in (*functions, *manual))
+    is_within_limits = all(
+        not run.writes.failures and run.peak_memory_mb < PROVIDER_MEGABYTES for run in functions
     )
+    return 0 if is_complete and is_within_limits else 1
 
 
 if __name__ == "__main__":

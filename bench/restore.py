@@ -1,7 +1,7 @@
-"""Measure ``etcd-resize restore`` on a stack of one member, alternating with a bare script.
+"""Measure ``etcd-resize restore`` in turns with a bare script and with an earlier release.
 
-Both stop etcd, save its data in S3, download the snapshot, run ``etcdutl snapshot restore``, and start etcd. The figure
-that is compared is the time for which etcd is down.
+All of them stop etcd, save its data in S3, and start it from a snapshot. The figure that is compared is the longest gap
+that a writing client sees.
 """
 
 from __future__ import annotations
@@ -10,31 +10,53 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from bench import clients
+from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
 from bench.restore_profile import CpuSample, build_profile
-from bench.restore_script import TIMEOUT_SECONDS, measure_script_downtime
-from bench.results import SCRIPT_METHOD, STACK_METHOD
+from bench.restore_script import TIMEOUT_SECONDS, RestoreScript
+from bench.results import RESTORE_BASELINE, SCRIPT_METHOD, STACK_METHOD
 from bench.rounds import STACK_PARAMETERS
+from bench.sampling import rotate_for_round
 from etcd_resize.etcd.client import create_client
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
+from playground.host import tools
 from playground.host.threads import StoppableThread
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
 from playground.server.forked_process import FORK_SERVER_SCRIPT
 
+RESTORE_LINE = "restore of {members} x {megabytes} MB, round {round}, {way}: longest gap {gap_seconds:.1f} s"
 SAMPLE_SECONDS = 0.2
 LOCK_TTL_SECONDS = 300
 VALUES_PER_WRITE = 4
 FUNCTION_SCRIPTS = FORK_SERVER_SCRIPT.name.encode(), b"_worker.py"
 """The command line of a function names one of these scripts, depending on whether its process was forked."""
-MEMORY_PER_SNAPSHOT_BYTE = 8
+MEMORY_PER_SNAPSHOT_BYTE = 9
 """The playground's S3 keeps objects in memory. A restore stores five copies of the data, and more while it uploads."""
+
+
+class RestoreCase(NamedTuple):
+    """The size of a cluster whose restore is measured."""
+
+    members: int
+    megabytes: int
+
+
+@dataclass(frozen=True)
+class RestoreTarget:
+    """A stack with data, and the snapshot that the command of the version in ``source`` restores into it."""
+
+    world: World
+    source: Path
+    uri: str
 
 
 @dataclass
@@ -48,62 +70,103 @@ class FunctionUsage:
 
 
 def measure_restores(
-    playground: Playground, folder: Path, rounds: Mapping[int, int], echo: Callable[[str], None]
-) -> Iterator[dict[str, Any]]:
-    """Restore a snapshot alternately with a bare script and with the stack, and yield each measurement.
+    playground: Playground, folder: Path, rounds: Mapping[RestoreCase, int], echo: Callable[[str], None]
+) -> Iterator[list[dict[str, Any]]]:
+    """Restore a snapshot with each method in turn, and yield the measurements of each round.
 
-    ``rounds`` maps megabytes of data to the number of rounds. A new stack is created for each amount of data.
+    ``rounds`` has the number of rounds for each case. New stacks are created for each case.
     """
-    _check_enough_memory(max(rounds, default=0))
-    for megabytes, round_count in rounds.items():
-        echo(f"creating one member with {megabytes} MB")
-        world = World(playground, f"restore-{megabytes}")
-        world.resize(1, **STACK_PARAMETERS)
-        echo("writing the data")
-        clients.fill_cluster(world.endpoints, world.client_bundle, megabytes, VALUES_PER_WRITE)
-        with closing(create_client(world.endpoints[0], world.client_bundle(), timeout=60)) as etcd:
-            etcd.put("/lock", "held", etcd.lease(LOCK_TTL_SECONDS))
-        echo("taking a snapshot")
-        uri = _run_command(world, "snapshot").split()[-1]
-        echo("restoring the snapshot")
-        for round_number in range(1, round_count + 1):
-            labels = {"megabytes": megabytes, "round": round_number}
-            seconds = measure_script_downtime(world, uri, folder / "restore-script")
-            _delete_databases(world, keep=uri)
-            yield labels | {"way": SCRIPT_METHOD, "seconds": seconds}
-            measurement = _restore_with_stack(world, uri)
-            # A fallback, such as the wait for Patroni after a failed search, distorts the measurement.
-            for line in measurement["log"]:
-                if "[WARNING]" in line:
-                    echo(line)
-            yield labels | {"way": STACK_METHOD} | measurement
-            _delete_databases(world, keep=uri)
-        _delete_databases(world, keep="")
-        world.kill(1)
+    _check_enough_memory(max((case.megabytes for case in rounds), default=0))
+    for case, round_count in rounds.items():
+        echo(f"creating two clusters of size {case.members} with {case.megabytes} MB each")
+        extract_baseline(RESTORE_BASELINE, folder / RESTORE_BASELINE)
+        with ThreadPoolExecutor() as pool:
+            current, earlier = pool.map(
+                partial(_create_target, playground, case), (tools.ROOT, folder / RESTORE_BASELINE)
+            )
+        echo("creating the cluster of the script")
+        with closing(
+            RestoreScript(current.world, current.uri, case.members, folder / "restore-script")
+        ) as script:
+            methods = {
+                SCRIPT_METHOD: partial(_restore_with_script, script),
+                STACK_METHOD: partial(_restore_and_profile, current, echo),
+                RESTORE_BASELINE: partial(_restore_with_command, earlier),
+            }
+            for round_number in range(1, round_count + 1):
+                measurements = []
+                for name, restore in rotate_for_round(methods.items(), round_number):
+                    measurements.append({**case._asdict(), "round": round_number, "way": name, **restore()})
+                    echo(RESTORE_LINE.format(**measurements[-1]))
+                    for target in (current, earlier):
+                        _delete_databases(target.world, keep=target.uri)
+                yield measurements
+        for target in (current, earlier):
+            _delete_databases(target.world, keep="")
+            for machine in target.world.machines:
+                playground.kill(machine)
 
 
-def _restore_with_stack(world: World, uri: str) -> dict[str, Any]:
-    """Run ``etcd-resize restore``, and return its duration, the functions' use of resources, and a profile."""
-    start_time = time.time()
-    with _sample_function_usage(world.playground) as usage:
-        _run_command(world, "restore", uri, "--yes")
-        end_time = time.time()
-    group = world.playground.get_physical_ids(world.stack)["ProviderLog"]
-    events = world.playground.client("logs").filter_log_events(
-        logGroupName=group, startTime=int(start_time * 1000)
+def _create_target(playground: Playground, case: RestoreCase, source: Path) -> RestoreTarget:
+    """Create a stack with the version in ``source``, fill its cluster, and take a snapshot."""
+    is_current = source == tools.ROOT
+    world = World(playground, f"{'restore' if is_current else 'earlier'}-{case.members}x{case.megabytes}")
+    if is_current:
+        world.resize(case.members, **STACK_PARAMETERS)
+    else:
+        deploy_baseline(world, source, STACK_PARAMETERS | {"ClusterSize": str(case.members)})
+    clients.fill_cluster(world.endpoints, world.client_bundle, case.megabytes, VALUES_PER_WRITE)
+    with closing(create_client(world.endpoints[0], world.client_bundle(), timeout=60)) as etcd:
+        etcd.put("/lock", "held", etcd.lease(LOCK_TTL_SECONDS))
+    return RestoreTarget(world, source, _run_command(world, source, "snapshot").split()[-1])
+
+
+def _restore_with_script(script: RestoreScript) -> dict[str, Any]:
+    os.sync()  # The previous method must not leave its writes to this one.
+    return {"gap_seconds": script.measure_write_gap()}
+
+
+def _restore_with_command(target: RestoreTarget) -> dict[str, Any]:
+    """Run ``etcd-resize restore`` while clients write, and return their longest gap and the command's duration."""
+    world = target.world
+    os.sync()
+    with clients.run_writers(world.endpoints, world.client_bundle, clients.OUTAGE_WRITER_TIMING) as writers:
+        writers.wait_for_next_writes()
+        start_time = time.time()
+        _run_command(world, target.source, "restore", target.uri, "--yes")
+        seconds = time.time() - start_time
+        return {
+            "gap_seconds": writers.finish_and_get_longest_gap(),
+            "start_time": start_time,
+            "seconds": seconds,
+        }
+
+
+def _restore_and_profile(target: RestoreTarget, echo: Callable[[str], None]) -> dict[str, Any]:
+    """Measure ``etcd-resize restore``, and add the functions' use of resources and a profile to the result."""
+    playground = target.world.playground
+    with _sample_function_usage(playground) as usage:
+        measurement = _restore_with_command(target)
+    start_time = measurement["start_time"]
+    events = playground.client("logs").filter_log_events(
+        logGroupName=playground.get_physical_ids(target.world.stack)["ProviderLog"],
+        startTime=int(start_time * 1000),
     )
     log = [(event["timestamp"] / 1000, event["message"].strip()) for event in events["events"]]
-    return {
-        "seconds": end_time - start_time,
+    # A fallback, such as the wait for Patroni after a failed search, distorts the measurement.
+    for _, message in log:
+        if "[WARNING]" in message:
+            echo(message)
+    return measurement | {
         "function_cpu_seconds": sum(usage.cpu_seconds_by_process.values()),
         "function_peak_megabytes": usage.peak_bytes / 1024**2,
-        "profile": build_profile(start_time, end_time, log, usage.cpu_samples),
+        "profile": build_profile(start_time, start_time + measurement["seconds"], log, usage.cpu_samples),
         "log": [f"{logged_at - start_time:.1f} s: {message[:200]}" for logged_at, message in log],
     }
 
 
-def _run_command(world: World, *arguments: str) -> str:
-    command = "etcd-resize", *arguments, "--stack", world.stack
+def _run_command(world: World, source: Path, *arguments: str) -> str:
+    command = build_cli_command(source, *arguments, "--stack", world.stack)
     return world.playground.run_command(*command, timeout=TIMEOUT_SECONDS).stdout
 
 

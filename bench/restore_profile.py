@@ -16,10 +16,9 @@ STEPS = (
     "stop etcd",
     "last snapshot: upload the member's database",
     "last snapshot: verify and store it",
-    "download and restore the snapshot, and start etcd",
+    "start etcd from the snapshot, and add the other members",
     "check the stack, and end the command",
 )
-DOWNTIME_STEPS = STEPS[3:7]
 UPLOAD_FINISHED_MESSAGE = "read the data of a member: done"
 REPORT_PATTERN = re.compile(r"REPORT RequestId: \S+\s+Duration: (?P<milliseconds>[0-9.]+) ms")
 """The line that Lambda logs at the end of an invocation."""

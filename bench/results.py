@@ -1,4 +1,4 @@
-"""Calculate the medians of the measurements, and compare them with the goals. This module does no I/O."""
+"""Calculate the medians and ranges of the measurements, and compare them with the goals. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from bench.restore_profile import DOWNTIME_STEPS
+from bench.sampling import compute_spread
 
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""
@@ -17,7 +17,12 @@ SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
 MAX_RESTORE_RATIO = 1.25
-"""``etcd-resize restore`` may keep etcd down at most this many times as long as the script."""
+"""``etcd-resize restore`` may interrupt writes at most this many times as long as the script."""
+RESTORE_BASELINE = "0.10.0"
+"""The last release that stops etcd before it downloads the snapshot."""
+MAX_RESTORE_TO_BASELINE_RATIO, BASELINE_GOAL_CASE = 0.65, (3, 1000)
+"""With this many members and megabytes, a restore may interrupt writes at most this many times as long as in that
+release."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
 """The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU
 (https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
@@ -26,7 +31,7 @@ PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 176
 def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Summarize how long adding members took with a stack update and with a bare script, for each amount of data.
 
-    The key ``growths`` holds the medians of both methods, and ``measured`` holds the raw measurements. The summary
+    The key ``growths`` holds the spreads of both methods, and ``measured`` holds the raw measurements. The summary
     is used for ``result.json`` and docs/contributing/benchmarks.md.
     """
     amounts = dict.fromkeys(growth["megabytes"] for growth in measurements)
@@ -42,65 +47,81 @@ def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> 
 
 
 def summarize_command_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the median durations of `sam deploy` and `etcd-resize resize`, and the ratio between them.
+    """Summarize the durations of `sam deploy` and `etcd-resize resize`, and compare their medians.
 
     The key ``reached`` tells whether the ratio is at most ``MAX_SAM_TO_COMMAND_RATIO``.
     """
-    medians = {
+    spreads = {
         tool: {
-            field: round(
-                median(measurement[field] for measurement in measurements if measurement["way"] == tool), 2
+            field: compute_spread(
+                measurement[field] for measurement in measurements if measurement["way"] == tool
             )
             for field in ("seconds", "processor_seconds")
         }
         for tool in (SAM_COMMAND, ETCD_RESIZE_COMMAND)
     }
-    ratio = round(medians[SAM_COMMAND]["seconds"] / medians[ETCD_RESIZE_COMMAND]["seconds"], 2)
+    ratio = round(
+        spreads[SAM_COMMAND]["seconds"]["median"] / spreads[ETCD_RESIZE_COMMAND]["seconds"]["median"], 2
+    )
     return {
-        "ways": medians,
-        "rounds": len(measurements) // len(medians),
+        "ways": spreads,
+        "rounds": len(measurements) // len(spreads),
         "ratio": ratio,
         "reached": ratio <= MAX_SAM_TO_COMMAND_RATIO,
     }
 
 
 def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Compare the median downtimes of ``etcd-resize restore`` and of the script, for each amount of data.
+    """Compare the longest gaps of writing clients during the restores, for each size of the cluster."""
+    cases: dict[tuple[int, int], list[Mapping[str, Any]]] = {}
+    for restore in measurements:
+        cases.setdefault((restore["members"], restore["megabytes"]), []).append(restore)
+    return [_compare_restores(members, megabytes, runs) for (members, megabytes), runs in cases.items()]
+
+
+def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Summarize the restores of one cluster.
 
     ``lambda_seconds`` estimates how long the functions' CPU time takes with the share of a vCPU that Lambda gives them.
     """
-    rows = []
-    for megabytes in dict.fromkeys(restore["megabytes"] for restore in measurements):
-        script, stack = (
-            [
-                restore
-                for restore in measurements
-                if (restore["megabytes"], restore["way"]) == (megabytes, way)
-            ]
-            for way in (SCRIPT_METHOD, STACK_METHOD)
-        )
-        script_seconds, stack_seconds = (median(run["seconds"] for run in runs) for runs in (script, stack))
-        cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
-        downtime = median(sum(run["profile"][step]["seconds"] for step in DOWNTIME_STEPS) for run in stack)
-        rows.append(
-            {
-                "megabytes": megabytes,
-                "rounds": len(stack),
-                "script_seconds": script_seconds,
-                "stack_seconds": stack_seconds,
-                "downtime_seconds": downtime,
-                "function_cpu_seconds": cpu_seconds,
-                "lambda_seconds": cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES,
-                "function_peak_megabytes": max(run["function_peak_megabytes"] for run in stack),
-                "profile": {
-                    step: {name: median(run["profile"][step][name] for run in stack) for name in figures}
-                    for step, figures in stack[-1]["profile"].items()
-                },
-                "log": stack[-1]["log"],
-                "reached": downtime <= MAX_RESTORE_RATIO * script_seconds,
-            }
-        )
-    return rows
+    gaps = {
+        way: compute_spread(run["gap_seconds"] for run in runs if run["way"] == way)
+        for way in (SCRIPT_METHOD, RESTORE_BASELINE, STACK_METHOD)
+    }
+    script_ratio, baseline_ratio = (
+        gaps[STACK_METHOD]["median"] / gaps[way]["median"] for way in (SCRIPT_METHOD, RESTORE_BASELINE)
+    )
+    stack = [run for run in runs if run["way"] == STACK_METHOD]
+    cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
+    peak_megabytes = max(run["function_peak_megabytes"] for run in stack)
+    goals = {
+        f"the gap is at most {MAX_RESTORE_RATIO:g} times as long as the script": (
+            script_ratio <= MAX_RESTORE_RATIO
+        ),
+        f"the gap is at most {MAX_RESTORE_TO_BASELINE_RATIO:g} times as long as in {RESTORE_BASELINE}": (
+            (members, megabytes) != BASELINE_GOAL_CASE or baseline_ratio <= MAX_RESTORE_TO_BASELINE_RATIO
+        ),
+        f"the functions fit into {PROVIDER_MEGABYTES} MB": peak_megabytes < PROVIDER_MEGABYTES,
+    }
+    return {
+        "members": members,
+        "megabytes": megabytes,
+        "rounds": len(stack),
+        "gaps": gaps,
+        "script_ratio": script_ratio,
+        "baseline_ratio": baseline_ratio,
+        "command_seconds": compute_spread(run["seconds"] for run in stack),
+        "function_cpu_seconds": cpu_seconds,
+        "lambda_seconds": cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES,
+        "function_peak_megabytes": peak_megabytes,
+        "profile": {
+            step: {name: median(run["profile"][step][name] for run in stack) for name in figures}
+            for step, figures in stack[-1]["profile"].items()
+        },
+        "log": stack[-1]["log"],
+        "missed_goals": [goal for goal, is_reached in goals.items() if not is_reached],
+        "reached": all(goals.values()),
+    }
 
 
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -120,8 +141,8 @@ def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str
     methods = dict.fromkeys(growth["way"] for growth in growths)
     row["releases"] = [method for method in methods if method not in {SCRIPT_METHOD, STACK_METHOD}]
     for method in methods:
-        row[f"{method}_seconds"] = round(median(select_values(method, "seconds")), 2)
-        row[f"{method}_write"] = round(median(select_values(method, "longest_write")), 2)
-        row[f"{method}_longest_write"] = round(max(select_values(method, "longest_write")), 2)
-    is_fast_enough = row["stack_seconds"] <= MAX_STACK_TO_SCRIPT_RATIO * row["script_seconds"]
-    return row | {"reached": is_fast_enough and row["stack_write"] <= row["script_write"]}
+        row[f"{method}_seconds"] = compute_spread(select_values(method, "seconds"))
+        row[f"{method}_write"] = compute_spread(select_values(method, "longest_write"))
+    row["ratio"] = row["stack_seconds"]["median"] / row["script_seconds"]["median"]
+    are_writes_fast_enough = row["stack_write"]["median"] <= row["script_write"]["median"]
+    return row | {"reached": row["ratio"] <= MAX_STACK_TO_SCRIPT_RATIO and are_writes_fast_enough}

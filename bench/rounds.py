@@ -12,6 +12,7 @@ from bench import clients
 from bench.baseline import deploy_baseline, extract_baseline
 from bench.growth_methods import INITIAL_SIZE, GrowthMethod
 from bench.results import SCRIPT_METHOD, STACK_METHOD
+from bench.sampling import rotate_for_round
 from bench.script import ScriptMethod
 from bench.stack import StackMethod
 from playground.client.local import Playground
@@ -41,16 +42,14 @@ def measure_cluster_growths(
         for number, release in enumerate(releases):
             echo(f"creating a cluster of release {release}")
             earlier = World(playground, f"earlier{number}-{megabytes}")
-            extract_baseline(release, folder / earlier.stack)
-            deploy_baseline(
-                earlier, folder / earlier.stack, STACK_PARAMETERS | {"ClusterSize": str(INITIAL_SIZE)}
-            )
+            extract_baseline(release, folder / release)
+            deploy_baseline(earlier, folder / release, STACK_PARAMETERS | {"ClusterSize": str(INITIAL_SIZE)})
             clients.fill_cluster(earlier.endpoints, earlier.client_bundle, megabytes)
             methods[release] = StackMethod(earlier)
         with closing(ScriptMethod(world, folder / "script")) as script:
             methods[SCRIPT_METHOD] = script
             for round_number in range(1, round_count + 1):
-                for name, method in methods.items():
+                for name, method in rotate_for_round(methods.items(), round_number):
                     yield {
                         "megabytes": megabytes,
                         "round": round_number,

@@ -14,7 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
-from bench.baseline import deploy_baseline, extract_baseline
+from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
+from bench.sampling import compute_spread, format_spread, rotate_for_round
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host import tools
@@ -28,7 +29,6 @@ MAX_SECONDS_WITH_HANGING_MEMBERS = 20.0
 HEALTHY_SIZE, LARGE_SIZE, HANGING_MEMBERS = 3, 7, 3
 WARM_UP_ROUNDS, HANGING_ROUNDS = 2, 3
 COMMAND_TIMEOUT_SECONDS = 120.0
-_START_COMMAND = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
 
 
 def time_status(world: World, source: Path, healthy_members: int) -> float:
@@ -36,11 +36,9 @@ def time_status(world: World, source: Path, healthy_members: int) -> float:
 
     Raise PlaygroundError unless it finds the expected number of healthy members.
     """
-    python = ("env", f"PYTHONPATH={source}:{source}/functions", sys.executable, "-P", "-c", _START_COMMAND)
+    command = build_cli_command(source, "status", "--stack", world.stack)
     started_at = time.monotonic()
-    printed = world.playground.run_command(
-        *python, "status", "--stack", world.stack, timeout=COMMAND_TIMEOUT_SECONDS, check=False
-    ).stdout
+    printed = world.playground.run_command(*command, timeout=COMMAND_TIMEOUT_SECONDS, check=False).stdout
     if f" {healthy_members} of " not in printed.partition("\n")[0]:
         raise PlaygroundError(f"status does not find {healthy_members} healthy members:\n{printed}")
     return time.monotonic() - started_at
@@ -49,15 +47,15 @@ def time_status(world: World, source: Path, healthy_members: int) -> float:
 def compare_on_healthy_clusters(versions: Sequence[tuple[World, Path]], rounds: int) -> float:
     """Time the earlier and the current version in turn, print the medians, and return the median of their ratios."""
     samples = []
-    for round_number in range(WARM_UP_ROUNDS + rounds):
-        order = versions if round_number % 2 else versions[::-1]
+    for round_number in range(1, WARM_UP_ROUNDS + rounds + 1):
+        order = rotate_for_round(versions, round_number)
         seconds = {world.stack: time_status(world, source, HEALTHY_SIZE) for world, source in order}
         samples.append([seconds[world.stack] for world, _ in versions])
     samples = samples[WARM_UP_ROUNDS:]
-    before, after = map(median, zip(*samples, strict=True))
+    before, after = (format_spread(compute_spread(seconds), 2) for seconds in zip(*samples, strict=True))
     ratio = median(current / earlier for earlier, current in samples)
     sys.stdout.write(
-        f"{HEALTHY_SIZE} healthy members: {before:.2f} s before, {after:.2f} s now;"
+        f"{HEALTHY_SIZE} healthy members: {before} s before, {after} s now;"
         f" {ratio:.2f} times as long in the median of {rounds} rounds\n"
     )
     return ratio

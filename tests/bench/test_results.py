@@ -20,6 +20,7 @@ from bench.page import (
 from bench.restore_profile import STEPS, CpuSample, build_profile
 from bench.results import (
     ETCD_RESIZE_COMMAND,
+    RESTORE_BASELINE,
     SAM_COMMAND,
     SCRIPT_METHOD,
     STACK_METHOD,
@@ -27,6 +28,7 @@ from bench.results import (
     summarize_growth_measurements,
     summarize_restore_measurements,
 )
+from bench.sampling import rotate_for_round
 
 
 def build_measurements(
@@ -42,8 +44,23 @@ def test_medians_are_compared_so_an_outlier_is_ignored() -> None:
     (row,) = summarize_growth_measurements(
         [*script, *build_measurements(STACK_METHOD, (6.8, 0.2), (6.8, 0.2), (40, 3))]
     )["growths"]
-    assert (row["script_seconds"], row["stack_seconds"], row["reached"]) == (6, 6.8, True)
-    assert (row["stack_write"], row["stack_longest_write"]) == (0.2, 3)
+    assert row["reached"]
+    table = render_growth_table(
+        {"growths": [row], "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
+    )
+    assert (
+        "| 6.0 (6.0 to 30.0) | 6.8 (6.8 to 40.0) | **1.13** | 0.30 (0.30 to 0.30) | 0.20 (0.20 to 3.00) |"
+        in table[-1]
+    )
+
+
+def test_methods_take_turns_at_going_first() -> None:
+    assert ["".join(rotate_for_round("abc", number)) for number in (1, 2, 3, 4)] == [
+        "abc",
+        "bca",
+        "cab",
+        "abc",
+    ]
 
 
 @pytest.mark.parametrize(("stack", "reached"), [((11.4, 0.5), True), ((11.6, 0.5), False), ((9, 0.6), False)])
@@ -68,10 +85,10 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
         "etcd": "3.6.17",
     }
     page_lines = render_growth_table(result)
-    row = "| 2000 MB | 1 | 20.0 | 21.0 | **1.05** | 1.50 (at most 1.50) | 0.40 (at most 0.40) |"
-    assert page_lines[-1] == row
+    row = "| 2000 MB | 1 | 20.0 (20.0 to 20.0) | 21.0 (21.0 to 21.0) | **1.05** |"
+    assert page_lines[-1].startswith(row)
     (comparison,) = render_analysis(result)
-    assert "release 0.7.0 took 30.0 s with 2000 MB, and its longest write 0.60 s" in comparison
+    assert "release 0.7.0 took 30.0 (30.0 to 30.0) s with 2000 MB, and its longest write 0.60 " in comparison
     page = PAGE_FILE.read_text(encoding="utf-8")
     written = replace_between_markers(page, page_lines)
     assert row in written
@@ -94,32 +111,44 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     page = PAGE_FILE.read_text(encoding="utf-8")
     before, _, after = replace_between_markers(page, table, marker).partition(COMMAND_TABLE_MARKER)
     assert before == page.partition(COMMAND_TABLE_MARKER)[0] != page
-    assert f"| `sam deploy` | 1 | {seconds:.1f} | 8.0 |" in after
+    assert (
+        f"| `sam deploy` | 1 | {seconds:.1f} ({seconds:.1f} to {seconds:.1f}) | 8.0 (8.0 to 8.0) |" in after
+    )
 
 
 @pytest.mark.parametrize(
-    ("seconds", "figures"),
+    ("script", "baseline", "ratios", "missed_goal"),
     [
-        (6.4, "6.4 | 8.0 | **1.25** | 16.0"),
-        (6.3, "6.3 | 8.0 | **1.27** | 16.0"),
+        (6.4, 13, "**1.25** | **0.62**", ""),
+        (6.3, 13, "**1.27** | **0.62**", "1.25 times as long as the script"),
+        (6.4, 12, "**1.25** | **0.67**", "0.65 times as long as in 0.10.0"),
     ],
 )
-def test_restore_goal_applies_to_the_downtime_and_a_miss_is_reported(seconds: float, figures: str) -> None:
+def test_restore_goals_apply_to_the_gap_and_a_miss_is_reported(
+    script: float, baseline: float, ratios: str, missed_goal: str
+) -> None:
     profile = {step: {"seconds": 2, "function_cpu_seconds": 1, "server_cpu_seconds": 0.5} for step in STEPS}
     usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": profile, "log": []}
+    case = {"members": 3, "megabytes": 1000}
     restores = summarize_restore_measurements(
         [
-            {"megabytes": 2000, "way": SCRIPT_METHOD, "seconds": seconds},
-            {"megabytes": 2000, "way": STACK_METHOD, "seconds": 16, **usage},
+            {**case, "way": SCRIPT_METHOD, "gap_seconds": script},
+            {**case, "way": RESTORE_BASELINE, "gap_seconds": baseline},
+            *(
+                {**case, "way": STACK_METHOD, "gap_seconds": gap, "seconds": 16, **usage}
+                for gap in (7, 8, 20)
+            ),
         ]
     )
     ((marker, lines),) = render_tables(
         {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
     ).items()
-    assert f"| 2000 MB | 1 | {figures} |" in lines
+    assert any(line.endswith(f"| 8.0 (7.0 to 20.0) | {ratios} | 16.0 (16.0 to 16.0) |") for line in lines)
     analysis = render_analysis({"restores": restores})
-    assert ("Goal missed with 2000 MB" in analysis[-1]) is ("1.27" in figures)
-    assert "| 2000 MB | 10.0 | 35 | 130 |" in lines
+    misses = [line.partition("at most ")[2] for line in analysis if "Goal missed with 3 x 1000 MB" in line]
+    assert misses == ([f"{missed_goal}."] if missed_goal else [])
+    assert restores[0]["reached"] == (not missed_goal)
+    assert "| 3 x 1000 MB | 10.0 | 35 | 130 |" in lines
     assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in analysis
     assert marker == RESTORE_TABLE_MARKER
     assert marker in PAGE_FILE.read_text(encoding="utf-8")
