@@ -5,6 +5,7 @@ The texts state only what the Lambda functions have found out. This module does 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
@@ -42,6 +43,18 @@ OLD_RELEASE_WARNING = (
     f"This stack runs an earlier release. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
     " Run etcd-resize deploy first if you can."
 )
+MAX_ESTIMATE_IN_SECONDS = 90
+"""A longer estimate is shown in minutes."""
+
+
+def describe_downtime(preview: RecoveryPreview | None) -> str:
+    """Return the estimated time for which a restore keeps etcd down, rounded up."""
+    seconds = preview.downtime_seconds if preview else None
+    if seconds is None:  # The functions of earlier releases send no estimate.
+        return "an estimated 20 seconds, plus a minute for each GB of data"
+    if seconds <= MAX_ESTIMATE_IN_SECONDS:
+        return f"an estimated {10 * math.ceil(seconds / 10)} seconds"
+    return f"an estimated {math.ceil(seconds / 60)} minutes"
 
 
 def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:

@@ -249,8 +249,9 @@ class Recovery:
         if promises_final_snapshot:
             operations.check_final_snapshot_upload_allowed()
         summary, users = _get_certain_summary(preview), check_response.get("Users", "")
+        downtime = confirmation.describe_downtime(preview)
         lines = [
-            f"{self._name} goes back to this snapshot, and does not answer for about a minute:",
+            f"{self._name} goes back to this snapshot, and does not answer for {downtime}:",
             description,
             *confirmation.describe_restore(preview, users, self._leases),
             *self._describe_v2_loss(),

@@ -110,3 +110,5 @@ class RecoveryPreview:
     release 0.2 have no agent at all. The command must take the last snapshot before it stops these instances."""
     vanishing_users: tuple[str, ...] | None = None
     """For a restore, the cluster's users that the snapshot lacks, or None if they could not be compared."""
+    downtime_seconds: float | None = None
+    """For a restore, the estimated time for which etcd does not answer. Releases up to 0.10 do not send it."""

@@ -13,6 +13,7 @@ from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery.durations import estimate_downtime_seconds
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
     Observation,
@@ -77,6 +78,9 @@ class RecoveryPreviewer:
             bool(view and has_quorum_without_unreachable(view, survivors)),
             survivors.legacy_member_names,
             vanishing_users=self._find_vanishing_users(state) if observation.has_quorum else None,
+            downtime_seconds=estimate_downtime_seconds(
+                observation, snapshot, self._preparation.lease_summary
+            ),
         )
         if observation.has_quorum and not preview.has_quorum:
             running = find_running_members(view, survivors)

@@ -23,7 +23,7 @@ from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, progress
+from etcd_resize_cli.repair import cluster_repair, confirmation, progress
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
@@ -476,3 +476,32 @@ def test_list_of_members_may_have_spaces_and_may_be_repeated(option: str) -> Non
     flag = f"--{option.replace('_', '-')}"
     arguments = build_parser().parse_args(["repair", flag, "etcd-1, etcd-2", flag, "etcd-3"])
     assert getattr(arguments, option) == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+@pytest.mark.parametrize(
+    ("database_megabytes", "snapshot_megabytes", "options", "estimate"),
+    [
+        (1, 1, {}, "20 seconds"),
+        (1000, 1, {}, "50 seconds"),
+        (1, 1000, {}, "50 seconds"),
+        (2000, 2000, {}, "3 minutes"),
+        (1, 1, {"leases": "keep"}, "50 seconds"),  # etcd stays down until Patroni has demoted its primary.
+    ],
+)
+def test_confirmation_of_a_restore_estimates_the_downtime_from_the_data(
+    database_megabytes: int, snapshot_megabytes: int, options: dict[str, Any], estimate: str
+) -> None:
+    world = create_stack(3)
+    uri = world.take_snapshot()
+    world.etcd.size, world.etcd.patroni_prefixes = database_megabytes * 10**6, ("/service/orders/",)
+    world.bucket.restorations[uri] = replace(world.bucket.restorations[uri], size=snapshot_megabytes * 10**6)
+    operations = SimulatedOperations(world)
+    Recovery(operations, **options).restore_snapshot(uri, dry_run=True)
+    assert f"does not answer for an estimated {estimate}:" in operations.output.getvalue()
+
+
+@pytest.mark.parametrize("preview", [None, RecoveryPreview()])
+def test_estimate_for_a_stack_of_an_earlier_release_names_the_time_for_each_gigabyte(
+    preview: RecoveryPreview | None,
+) -> None:
+    assert "a minute for each GB" in confirmation.describe_downtime(preview)
