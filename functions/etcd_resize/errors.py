@@ -8,6 +8,7 @@ them with ``from``. Only the handlers of custom resources turn an exception into
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -20,6 +21,12 @@ _COMMAND_PATTERN = re.compile(r"(?<![\w/.-])(?:etcd-resize|etcdctl|etcdutl|aws|s
 RETRY_LATER_REMEDY = "try again later"
 REPORT_BUG_REMEDY = "please report this with the output of etcd-resize logs"
 REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
+DELETE_COMMAND, FAILED_DELETION_PAGE = "etcd-resize delete", "docs/incidents/failed-deletion.md"
+FAILED_DELETION_REMEDY = (
+    f"run {DELETE_COMMAND}, which finishes the deletion, or first says how to save the data."
+    f" See {FAILED_DELETION_PAGE}"
+)
+"""The one way out of a failed deletion. It needs none of the functions, which that deletion has usually removed."""
 
 ProblemKind = Literal[
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
@@ -126,6 +133,12 @@ class EtcdResizeError(Exception):
         """Create an error that carries the given problem."""
         error = cls(problem.text, problem.remedy)
         error.problem = problem
+        return error
+
+    def with_remedy(self, remedy: str) -> Self:
+        """Return a copy of this error that has another remedy."""
+        error = copy.copy(self)
+        EtcdResizeError.__init__(error, self.problem.text, remedy)
         return error
 
     def with_context(self, context: str) -> Refused:

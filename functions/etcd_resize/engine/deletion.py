@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from etcd_resize.aws import Forbidden
 from etcd_resize.cloudformation.request import ClusterProperties, Request, parse_properties
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import GaveUp, InvalidRequest, Missing, Refused, Retryable, Unreached
+from etcd_resize.errors import FAILED_DELETION_REMEDY, GaveUp, InvalidRequest, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import ClusterView, DesiredMember
@@ -22,8 +23,54 @@ FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS = 5.0
 """How long the deletion of a stack waits for a cluster whose members do not respond."""
 CONNECT_RETRY_INTERVAL_SECONDS = 0.5
 """The pause between two attempts to reach the cluster."""
+OUTDATED_STATUS_TIMEOUT_SECONDS, STATUS_POLL_INTERVAL_SECONDS = 35.0, 5.0
+"""How long and how often the stack's status is read again. Users of AWS have seen answers that were 30 seconds old."""
 
 logger = logging.getLogger(__name__)
+
+
+class _DeletedByUpdate(Refused):
+    """A refused deletion that a new template has caused."""
+
+
+class _DeletionBlocked(Refused):
+    """A refused deletion whose remedy needs none of the stack's functions."""
+
+
+@contextmanager
+def advise_how_to_finish_refused_deletion(stack: Stack, request: Request) -> Iterator[None]:
+    """Give each refusal of a Delete the remedy that still works after CloudFormation has deleted the functions.
+
+    The original remedy stays if the functions belong to another stack, or if an update is deleting the cluster,
+    because ``etcd-resize delete`` cannot handle such a stack.
+    """
+    try:
+        yield
+    except (Refused, Retryable) as reason:
+        if isinstance(reason, _DeletedByUpdate) or not _owns_provider_function(stack, request):
+            raise
+        first_step = f"{reason.problem.remedy}. Then " if isinstance(reason, _DeletionBlocked) else ""
+        raise reason.with_remedy(first_step + FAILED_DELETION_REMEDY) from reason
+
+
+def _owns_provider_function(stack: Stack, request: Request) -> bool:
+    """Return whether this function belongs to the stack that has sent the event, and so is deleted with it."""
+    return str(dict(request.raw_properties).get("ServiceToken", "")).endswith(f":{stack.name}-etcd-resize")
+
+
+@contextmanager
+def _protect_instances_if_refused(stack: Stack, members: Iterable[ManagedMember]) -> Iterator[None]:
+    """Protect the members' instances if the deletion is refused, even with ProtectMachines=false.
+
+    CloudFormation terminates the instances in spite of a refusal, unless EC2 prevents it.
+    """
+    try:
+        yield
+    except (Refused, Retryable):
+        for managed in members:
+            with suppress(Refused, Retryable):  # The instance may no longer exist.
+                stack.services.instances.protect(managed.instance)
+        raise
 
 
 def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
@@ -31,8 +78,7 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
 
     If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
 
-    If other deleted objects make a final snapshot impossible, this protects all instances and raises Missing. The
-    protection is needed because CloudFormation terminates the instances even after a refusal.
+    If other deleted objects make a final snapshot impossible, this protects all instances and raises Missing.
     """
     services = stack.services
     state, version = services.state_store.read_state(stack.prefix)
@@ -52,19 +98,17 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
             members=members,
         )
         version = services.state_store.write_state(request.prefix, state, version)
+    if state.deleting and request.event_id in {state.lock.event_id, *state.lock.previous_event_ids}:
+        return  # Lambda repeats an event whose deletion has been accepted.
     # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
     guarded = replace(state, dns_names=state.dns_names or _parse_dns_names(request), dns_names_released=False)
-    if guarded != state and not state.deleting:
-        services.state_store.write_state(request.prefix, guarded, version)
-    if not state.members or state.deleting:
-        return
-    try:
-        stack.check_snapshot_prerequisites_exist()
-    except Missing:
-        for managed in state.members:
-            with suppress(Refused):  # The instance may no longer exist.
-                services.instances.protect(managed.instance)
-        raise
+    # The members may have accepted writes since the final snapshot of an earlier deletion.
+    guarded = replace(guarded, deleting=False)
+    with _protect_instances_if_refused(stack, state.members):
+        if guarded != state:
+            services.state_store.write_state(request.prefix, guarded, version)
+        if state.members:
+            stack.check_snapshot_prerequisites_exist()
 
 
 def _parse_dns_names(request: Request) -> tuple[MemberNames, ...]:
@@ -94,22 +138,29 @@ def take_final_snapshot_and_unprotect_instances(executor: StepExecutor) -> None:
 
     Raises Refused if a recovery is unfinished, or if the cluster is healthy but the snapshot fails. A deletion is
     also refused if an update caused it, or if it would cost members of another stack their quorum. All instances
-    then stay protected.
+    are then protected.
     """
     stack, state = executor.stack, executor.stack.state
-    if state.recovery.unfinished and not state.deleting:
-        raise Refused(
-            "the data of the cluster is only on its instances", "run etcd-resize repair, then delete it"
-        )
-    if state.has_data and not state.deleting:
-        _take_final_snapshot(executor)
-        _check_not_deleted_by_update(executor)
+    with _protect_instances_if_refused(stack, state.members):
+        if state.recovery.unfinished and not state.deleting:
+            raise Refused(
+                "a repair or restore has not finished, so the data of the cluster is only on its instances",
+                "run etcd-resize repair, then delete it",
+            )
+        if state.has_data and not state.deleting:
+            _take_final_snapshot(executor)
+            _check_not_deleted_by_update(executor)
     stack.lock.write_state(replace(stack.state, deleting=True))
-    is_protection_enabled = stack.settings.protect  # The stored state may not record every protection.
+    # The stored state does not record every protection, for example not the one after a refused deletion.
     protected_instances = [
         managed.instance
         for managed in state.members
-        if managed.protected or (is_protection_enabled and managed.instance)
+        if managed.instance
+        and (
+            managed.protected
+            or stack.settings.protect
+            or stack.services.instances.is_protected(managed.instance)
+        )
     ]
     for instance in protected_instances:
         stack.services.instances.unprotect(instance)
@@ -123,23 +174,37 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
     instances. The check applies only to the stack that owns the function. A stack that uses the function of another
     stack may remove its cluster.
     """
-    name = executor.stack.name
-    if not str(dict(executor.request.raw_properties).get("ServiceToken", "")).endswith(
-        f":{name}-etcd-resize"
-    ):
+    if not _owns_provider_function(executor.stack, executor.request):
         return
     try:
-        status = executor.stack.services.stacks.describe(name).status
+        is_cleaning_up = _is_update_cleaning_up(executor.stack)
     except Forbidden:
         raise
     except Refused as reason:
         logger.warning("cannot check whether the whole stack is being deleted: %s", reason)
         return
-    if status == UPDATE_CLEANUP_STATUS:
-        raise Refused(
+    if is_cleaning_up:
+        raise _DeletedByUpdate(
             "the stack got another template, which would delete its cluster",
             f"to get the data back, create a new stack with RestoreFrom={executor.last_snapshot_uri}",
         )
+
+
+def _is_update_cleaning_up(stack: Stack) -> bool:
+    """Return whether CloudFormation is cleaning up after an update, rather than deleting the stack.
+
+    Right after an update, the status may be outdated. The cleanup therefore counts only if no answer shows a deletion
+    for as long as an answer can be outdated.
+    """
+    stacks, clock = stack.services.stacks, stack.services.clock
+    if stacks.describe(stack.name).status != UPDATE_CLEANUP_STATUS:
+        return False
+    deadline = clock.monotonic() + OUTDATED_STATUS_TIMEOUT_SECONDS
+    while clock.monotonic() < deadline:
+        clock.sleep(STATUS_POLL_INTERVAL_SECONDS)
+        if stacks.describe(stack.name).status == "DELETE_IN_PROGRESS":
+            return False
+    return True
 
 
 def _take_final_snapshot(executor: StepExecutor) -> None:
@@ -197,7 +262,9 @@ def _check_no_stopped_instances(stack: Stack) -> None:
     if stopped := ", ".join(
         instance for instance, state in states.items() if state in {"stopping", "stopped"}
     ):
-        raise Refused("cannot take the last snapshot, because instances are stopped", f"start {stopped}")
+        raise _DeletionBlocked(
+            "cannot take the last snapshot, because instances are stopped", f"start {stopped}"
+        )
 
 
 def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
@@ -211,10 +278,9 @@ def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
     ]
     has_own_voters = any(member.hosts & own_hosts for member in view.voters)
     if foreign_voters and has_own_voters and view.has_quorum:
-        raise Refused(
+        raise _DeletionBlocked(
             f"{format_member_labels(foreign_voters)} would lose the quorum",
-            f"delete the stack of these members, then run etcd-resize delete"
-            f" --without-snapshot. The last snapshot is {executor.last_snapshot_uri}",
+            f"delete the stack of these members. The last snapshot is {executor.last_snapshot_uri}",
         )
 
 
