@@ -18,6 +18,8 @@ class Advice:
     """What the user should do. It may contain Markdown: code spans, bold text, and links relative to the page."""
     command: str = ""
     """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
+    needs_intact_stack: bool = False
+    """Whether the remedy repairs the stack, which is impossible after a failed deletion."""
 
 
 AWS_ERROR_ADVICE = (
@@ -45,9 +47,10 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("has a dependent object",),
-        "Run `etcd-resize delete`, which also deletes what a rollback has left. If that fails, too, AWS has not"
-        " deleted the functions' network interfaces yet. Wait half an hour, and repeat it. After that, delete the"
-        " interfaces of this security group in the EC2 console.",
+        "If a rule of another security group refers to this group, delete that rule. Then run `etcd-resize delete`,"
+        " which also finds the instances that a rollback has left. If that fails, too, AWS may not have deleted the"
+        " functions' network interfaces yet. Wait half an hour, and repeat it. After that, look for interfaces with"
+        " this security group in the EC2 console.",
     ),
     Advice(
         ("Fn::Select cannot select nonexistent value",),
@@ -167,10 +170,12 @@ AWS_ERROR_ADVICE = (
             "is in DELETE_… state and can not be updated",
         ),
         "Somebody has deleted [a part of the stack](../incidents/deleted-resources.md). Run `etcd-resize repair`.",
+        needs_intact_stack=True,
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
         "A KMS key is disabled, or about to be deleted. If it is the stack's key, run `etcd-resize repair`.",
+        needs_intact_stack=True,
     ),
     Advice(
         ("NoSuchHostedZone",),

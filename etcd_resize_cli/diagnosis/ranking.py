@@ -42,6 +42,10 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
     A finding keeps its actions only if their commands would be accepted now. The first one that has any is therefore
     the next step.
     """
+    if (
+        situation.status == "DELETE_FAILED"
+    ):  # All other remedies need an update of the stack, or its functions.
+        return [_check_actions(finding, situation) for finding in stack.check_stack_status(situation)]
     findings = [*_run_checks(situation)]
     if dead_end := find_dead_end(situation):
         others = (replace(finding, actions=()) for finding in findings if finding.kind != dead_end.kind)

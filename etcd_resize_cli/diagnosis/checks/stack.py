@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
@@ -21,7 +22,7 @@ _NEVER_CREATED = Finding(
     "correct its parameters in the next one",
     (Subcommand(("deploy",)),),
 )
-_INCOMPLETE = Finding("stack", "the stack can only be deleted", actions=(Subcommand(("delete",)),))
+_DELETE = Subcommand(("delete",))
 FINDINGS_BY_STACK_STATUS = {
     "UPDATE_ROLLBACK_FAILED": Finding(
         "stack",
@@ -30,7 +31,13 @@ FINDINGS_BY_STACK_STATUS = {
         (REPAIR,),
     ),
     **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED),
-    **dict.fromkeys(("CREATE_FAILED", "DELETE_FAILED"), _INCOMPLETE),
+    "CREATE_FAILED": Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),
+    "DELETE_FAILED": Finding(
+        "stack",
+        "the stack can only be deleted, and its instances may still have the data",
+        FAILED_DELETION_REMEDY,
+        (_DELETE,),
+    ),
 }
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""

@@ -67,6 +67,7 @@ def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: 
         ),
         ("VcpuLimitExceeded", "run etcd-resize deploy, which prints a command"),
         ("resource sg-1 has a dependent object (Service: Ec2, Status Code: 400)", "Wait half an hour"),
+        ("resource sg-1 has a dependent object", "a rule of another security group"),
         (
             "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested",
             "choose another InstanceType",

@@ -337,6 +337,10 @@ def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None
             "",
         ),
         (parse_situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
+        (
+            parse_situation({}, status="DELETE_FAILED", resource_problems=[Missing("x").problem]),
+            "etcd-resize delete",
+        ),
         (parse_situation({}, report_error=Missing("x").problem), "etcd-resize repair"),
         (
             parse_situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]),
