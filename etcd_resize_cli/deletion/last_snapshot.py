@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.maintenance_operations import TakeSnapshot
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import UNAVAILABLE, HealthReport
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
@@ -34,10 +35,8 @@ def fetch_health_and_final_snapshot_blocker(account: Account, stack: Stack) -> t
     The reason is empty if no obstacle is known.
     """
     inventory = resource_inventory.take_inventory(account, stack)
-    if (
-        obstacle := describe_missing_resources_blocking_deletion(inventory, stack.status)
-    ) or stack.status == "DELETE_FAILED":
-        return HealthReport(), obstacle
+    if RESOURCES_NEEDED_FOR_DELETION & {resource.logical_id for resource in inventory.missing}:
+        return HealthReport(), _format_deleted_resources_message(inventory)
     try:
         health = fetch_health_report(account, stack)
     except CommandError as problem:
@@ -45,6 +44,8 @@ def fetch_health_and_final_snapshot_blocker(account: Account, stack: Stack) -> t
             return HealthReport(), f"{inventory.damages[0].problem.text}. Run etcd-resize status"
         if inventory.missing:
             return HealthReport(), _format_deleted_resources_message(inventory)
+        if problem.kind == "stack" and _must_have_health_function(stack):
+            return HealthReport(), "the health function does not exist. Run etcd-resize status"
         # A stack has no health function if it is from an early release, or if its creation failed.
         is_report_expected = stack.was_created and stack.status != "CREATE_FAILED" and problem.kind != "stack"
         return HealthReport(), str(problem) if is_report_expected or problem.kind == "missing" else ""
@@ -55,24 +56,16 @@ def fetch_health_and_final_snapshot_blocker(account: Account, stack: Stack) -> t
     return health, summary.find_reason_final_snapshot_would_fail(health, stopped)
 
 
-def describe_missing_resources_blocking_deletion(inventory: Inventory, status: str) -> str:
-    """Return a message if the stack cannot be deleted because a required Lambda function or IAM role is missing.
+def _must_have_health_function(stack: Stack) -> bool:
+    """Return whether the stack has been created, and runs a release whose health function the command can invoke."""
+    is_created = stack.status.startswith(("CREATE_COMPLETE", "UPDATE_", "IMPORT_"))
+    return is_created and AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters
 
-    Otherwise, return an empty string.
-    """
-    if status == "DELETE_FAILED":
-        remaining = {resource.logical_id for resource in {*inventory.resources} - {*inventory.missing}}
-        is_provider_deleted = "Cluster" in remaining and "Provider" not in remaining
-        return (
-            "the last deletion has removed the functions, and the members still have the data"
-            if is_provider_deleted
-            else ""
-        )
-    return (
-        _format_deleted_resources_message(inventory)
-        if RESOURCES_NEEDED_FOR_DELETION & {resource.logical_id for resource in inventory.missing}
-        else ""
-    )
+
+def list_remaining_resources(account: Account, stack: Stack) -> set[str]:
+    """Return the logical IDs of the resources that a failed deletion has left. The set is empty if they are unknown."""
+    inventory = resource_inventory.take_inventory(account, stack)
+    return {resource.logical_id for resource in {*inventory.resources} - {*inventory.missing}}
 
 
 def _format_deleted_resources_message(inventory: Inventory) -> str:

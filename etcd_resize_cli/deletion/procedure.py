@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from collections.abc import Sequence
+from functools import partial
+from typing import NoReturn
 
 from rich.console import Console
 
 from etcd_resize.aws import parse_tags
-from etcd_resize.model.report import HealthReport
+from etcd_resize.aws.queries import list_stack_resources
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.records import State
+from etcd_resize.model.report import UNAVAILABLE, HealthReport
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize_cli.cloud import denials, instance_power, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
-from etcd_resize_cli.deletion import last_snapshot, leftover_records
-from etcd_resize_cli.deployment import failure_report, hcl, release_template, replacement, service_roles
+from etcd_resize_cli.deletion import last_snapshot, leftover_records, unsaved_data
+from etcd_resize_cli.deployment import failure_report, hcl, release_template, service_roles
 from etcd_resize_cli.diagnosis import members, summary
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -35,98 +42,206 @@ def delete_cluster(account: Account, name: str, arguments: Namespace, console: C
     deletion of a stack that can take no snapshot.
     """
     stack = require_deletable(get_cluster_stack(account, name))
-    shares_s3_endpoint = stack.parameters.get("RouteTableIds")
-    bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
-    health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(account, stack)
-    _require_safe_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
-
-    def try_snapshot() -> str:
-        """Take a trial snapshot. Return the error message, or an empty string on success."""
-        with console.status("taking a trial snapshot before the deletion"):
-            return last_snapshot.take_trial_snapshot(account, stack)
-
-    can_take_snapshot = health.has_quorum and not obstacle
-    if arguments.without_snapshot and can_take_snapshot and not try_snapshot():
-        raise CommandError(
-            "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
-            " etcd-resize delete"
-        )
-    remaining_voters = ", ".join(summary.list_foreign_voters(health))
-    bucket_fate = (
-        "stays, but it will have no last snapshot."
-        if arguments.without_snapshot
-        else summary.describe_whether_deletion_takes_snapshot(health)
-    )
-    console.print(
-        (
-            f"This deletes the stack {name}, its members and their data.\nThe bucket {bucket} {bucket_fate}"
-            if stack.was_created
-            else f"This deletes what is left of {name}, whose first deploy failed."
-        )
-        + (
-            "\nThe last cluster in the VPC deletes the S3 endpoint that clusters share."
-            if shares_s3_endpoint
-            else ""
-        )
-        + (f"\nThe cluster keeps running on {remaining_voters}." if remaining_voters else "")
-        + (f"\n{hcl.TERRAFORM_DELETE_WARNING}" if stack.parameters.get(hcl.MANAGED_BY_PARAMETER) else ""),
-    )
+    force, options = arguments.without_snapshot, format_global_options(arguments)
+    deletion = _Deletion(account, stack, console, options, force=force)
+    health = deletion.check_before_confirmation()
+    console.print(_describe_deletion(stack, health, force=force))
     if not arguments.yes:
         confirm_with_stack_name(name, "delete it", "nothing was deleted")
-    if can_take_snapshot and not arguments.without_snapshot:
-        _require_safe_deletion(stack, health, try_snapshot())
-    _delete_stack(account, stack, console, force=arguments.without_snapshot)
-    _print_restore_command(account, stack, format_global_options(arguments))
+    deletion.check_after_confirmation(health)
+    deletion.delete_stack(health)
+    _print_restore_command(account, stack, options)
 
 
-def _delete_stack(account: Account, stack: Stack, console: Console, *, force: bool) -> None:
-    """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
-    client = account.client("cloudformation")
-    if force:
-        instance_power.disable_instance_protection(
-            account.client("ec2"), members.list_owned_instance_ids(account, stack)
-        )
-    role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
+class _Deletion:
+    """One run of the command, which terminates no instance with unsaved writes unless ``force`` is set.
 
-    def try_delete(mode: str = "STANDARD") -> bool:
-        watcher = StackWatcher(account, stack, console)
-        client.delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
-        is_complete = watcher.wait_for_completion() == "DELETE_COMPLETE"
-        if not is_complete and members.list_owned_instance_ids(account, stack):
-            return False
-        had_records = leftover_records.delete_leftover_records(account, stack, console)
-        # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
-        return is_complete or (had_records and try_delete(mode))
+    The methods pass on the cluster's ``health``. It is None if the command continues an earlier deletion, whose
+    functions take no further snapshot.
+    """
 
-    deleted = try_delete() or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
-    remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
-    if remaining and (force or _has_stack_accepted_deletion(account, stack)):
-        # CloudFormation forgets an instance that it could not delete after a rollback.
-        with console.status(f"terminating {', '.join(remaining)}, which CloudFormation has left running"):
-            cluster_repair.delete_orphaned_instances_and_their_stacks(account, stack, remaining)
-        leftover_records.delete_leftover_records(account, stack, console)
+    def __init__(
+        self, account: Account, stack: Stack, console: Console, options: str, *, force: bool
+    ) -> None:
+        self._account, self._stack, self._console = account, stack, console
+        self._options, self._force = options, force
+
+    def check_before_confirmation(self) -> HealthReport | None:
+        """Raise CommandError if the stack cannot be deleted safely, and otherwise return the cluster's health.
+
+        An unsafe deletion would fail halfway, after CloudFormation has deleted the functions that a retry needs.
+        """
+        if self._stack.status == "DELETE_FAILED":
+            return None if self._force else self._check_after_failed_deletion()
+        if self._stack.status == "DELETE_IN_PROGRESS":
+            return None
+        health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(self._account, self._stack)
+        _require_no_foreign_voters(self._stack, health)
+        if not self._force:
+            self._require_no_snapshot_obstacle(obstacle)
+        elif health.has_quorum and not obstacle and not self._take_trial_snapshot():
+            raise CommandError(
+                "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
+                " etcd-resize delete"
+            )
+        return health
+
+    def _check_after_failed_deletion(self) -> HealthReport | None:
+        """Return the cluster's health if the failed deletion has left all that a snapshot needs, and otherwise None."""
+        account, stack = self._account, self._stack
+        remaining = last_snapshot.list_remaining_resources(account, stack)
+        # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
+        if {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not _has_stack_accepted_deletion(
+            account, stack
+        ):
+            health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(account, stack)
+            if health.has_quorum and not obstacle:
+                _require_no_foreign_voters(stack, health)
+                return health
+        self._require_saved_data()
+        if "Cluster" in remaining and "Provider" not in remaining:
+            self._refuse("nothing was deleted, because the functions that a retry needs are gone")
+        return None
+
+    def check_after_confirmation(self, health: HealthReport | None) -> None:
+        """Raise CommandError if a trial snapshot fails, or if an instance may have accepted writes in the meantime."""
+        if self._force:
+            return
+        if health and health.has_quorum:
+            self._require_no_snapshot_obstacle(self._take_trial_snapshot())
+        elif health is None and self._stack.status == "DELETE_FAILED":
+            self._require_saved_data()
+
+    def _take_trial_snapshot(self) -> str:
+        """Take a trial snapshot. Return the error message, or an empty string on success."""
+        with self._console.status("taking a trial snapshot before the deletion"):
+            return last_snapshot.take_trial_snapshot(self._account, self._stack)
+
+    def _require_no_snapshot_obstacle(self, obstacle: str) -> None:
+        if obstacle:
+            self._refuse(
+                f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}"
+            )
+
+    def _require_saved_data(self) -> None:
+        if unsaved := unsaved_data.find_unsaved_instances(self._account, self._stack):
+            self._refuse(
+                f"nothing was deleted, because {_describe_unsaved_writes(unsaved)}, and the stack can take no snapshot"
+                " after its failed deletion"
+            )
+
+    def _refuse(self, reason: str) -> NoReturn:
+        """Raise CommandError with the reason, and with the steps that save the data and delete the stack."""
+        steps = unsaved_data.describe_how_to_save_data(self._account, self._stack, self._options)
+        raise CommandError(f"{reason}.\n{steps}")
+
+    def delete_stack(self, health: HealthReport | None) -> None:
+        """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
+        account, stack, console, force = self._account, self._stack, self._console, self._force
+        if force:
+            instance_power.disable_instance_protection(
+                account.client("ec2"), members.list_owned_instance_ids(account, stack)
+            )
+        role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
+        try_delete = partial(_try_delete_stack, account, stack, console, role_option)
+        earlier_state = None if force else unsaved_data.read_own_state(account, stack)
         deleted = try_delete()
-    if not deleted and force:
-        member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
-        deleted = try_delete("FORCE_DELETE_STACK")
-    if not deleted:
-        raise CommandError(failure_report.explain_last_failure(account, stack.id))
+        if not (deleted or force):
+            self._require_saved_data_after_attempt(health, earlier_state)
+        deleted = deleted or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
+        remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
+        if remaining and (force or _has_stack_accepted_deletion(account, stack)):
+            # CloudFormation forgets an instance that it could not delete after a rollback.
+            with console.status(f"terminating {', '.join(remaining)}, which CloudFormation has left running"):
+                cluster_repair.delete_orphaned_instances_and_their_stacks(account, stack, remaining)
+            leftover_records.delete_leftover_records(account, stack, console)
+            deleted = try_delete()
+        if not deleted and force:
+            member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
+            _warn_about_abandoned_resources(account, stack, console)
+            deleted = try_delete("FORCE_DELETE_STACK")
+        if not deleted:
+            raise CommandError(failure_report.explain_last_failure(account, stack.id))
+
+    def _require_saved_data_after_attempt(
+        self, health: HealthReport | None, earlier_state: State | None
+    ) -> None:
+        """Raise CommandError unless the command may terminate the instances that a failed attempt has left."""
+        account, stack = self._account, self._stack
+        if not stack.was_created:
+            return
+        # The user has been warned that a cluster without a quorum gets no last snapshot.
+        was_warned = health is not None and health.state == UNAVAILABLE
+        if was_warned and _has_stack_accepted_deletion(account, stack):
+            return
+        if unsaved := unsaved_data.find_unsaved_instances(account, stack, earlier_state):
+            self._refuse(f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}")
+
+
+def _describe_unsaved_writes(instances: Sequence[MemberInstance]) -> str:
+    return f"{', '.join(instance.label for instance in instances)} may hold writes that no snapshot has"
+
+
+def _describe_deletion(stack: Stack, health: HealthReport | None, *, force: bool) -> str:
+    """Return the lines that say what the deletion will do, for the user to confirm."""
+    if force:
+        bucket_fate = (
+            "is not deleted, but may get no last snapshot. All writes since its newest snapshot can be lost."
+        )
+    elif health is None:
+        bucket_fate = "stays. This command continues an earlier deletion, and takes no further snapshot."
+    else:
+        bucket_fate = summary.describe_whether_deletion_takes_snapshot(health)
+    bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
+    lines = [
+        f"This deletes the stack {stack.name}, its members and their data.\nThe bucket {bucket} {bucket_fate}"
+        if stack.was_created
+        else f"This deletes what is left of {stack.name}, whose first deploy failed."
+    ]
+    if stack.parameters.get("RouteTableIds"):
+        lines.append("The last cluster in the VPC deletes the S3 endpoint that clusters share.")
+    if health and (remaining_voters := summary.list_foreign_voters(health)):
+        lines.append(f"The cluster keeps running on {', '.join(remaining_voters)}.")
+    if stack.parameters.get(hcl.MANAGED_BY_PARAMETER):
+        lines.append(hcl.TERRAFORM_DELETE_WARNING)
+    return "\n".join(lines)
+
+
+def _try_delete_stack(
+    account: Account, stack: Stack, console: Console, role_option: dict[str, str], mode: str = "STANDARD"
+) -> bool:
+    """Delete the stack and the records that outlive it, and return whether the stack is gone."""
+    watcher = StackWatcher(account, stack, console)
+    account.client("cloudformation").delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
+    is_complete = watcher.wait_for_completion() == "DELETE_COMPLETE"
+    if not is_complete and members.list_owned_instance_ids(account, stack):
+        return False
+    had_records = leftover_records.delete_leftover_records(account, stack, console)
+    # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
+    return is_complete or (had_records and _try_delete_stack(account, stack, console, role_option, mode))
+
+
+def _warn_about_abandoned_resources(account: Account, stack: Stack, console: Console) -> None:
+    """Name the resources that a forced deletion leaves behind, such as a zone with another cluster's records."""
+    with denials.skip_on_error("list the resources that the deletion leaves behind"):
+        for resource in list_stack_resources(account.client("cloudformation"), stack.id):
+            resource_type = resource["ResourceType"]
+            exists_in_aws = resource_type.startswith("AWS::") and resource_type != STACK_RESOURCE_TYPE
+            if exists_in_aws and resource["ResourceStatus"] == "DELETE_FAILED":
+                console.print(
+                    f"The {resource_type} {resource.get('PhysicalResourceId', '')} stays, so delete it yourself when"
+                    f" nothing uses it: {resource.get('ResourceStatusReason', 'its deletion has failed')}"
+                )
 
 
 def _has_stack_accepted_deletion(account: Account, stack: Stack) -> bool:
-    """Return whether the provider function has agreed to the deletion, and so has taken the last snapshot."""
-    state = replacement.try_read_state(account, stack)
-    return bool(state and state.deleting and state.stack_id == stack.id)
+    """Return whether the provider function has agreed to a deletion. That does not prove that the data is saved."""
+    state = unsaved_data.read_own_state(account, stack)
+    return bool(state and state.deleting)
 
 
-def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) -> None:
-    """Raise CommandError if the stack cannot be deleted safely.
-
-    A deletion is unsafe if members of other stacks would lose their quorum, or if no last snapshot can be taken.
-
-    ``obstacle`` is the reason why the last snapshot cannot be taken, or empty. An unsafe deletion would fail
-    halfway, after CloudFormation has deleted the Lambda functions that a retry needs.
-    """
+def _require_no_foreign_voters(stack: Stack, health: HealthReport) -> None:
+    """Raise CommandError if members of other stacks would lose their quorum."""
     foreign_members = summary.list_foreign_voters(health)
     has_own_voters = any(voter.is_own for voter in assess_cluster(health).voters)
     if foreign_members and has_own_voters and not stack.parameters.get("ExistingEndpoints"):
@@ -134,11 +249,6 @@ def _require_safe_deletion(stack: Stack, health: HealthReport, obstacle: str) ->
             f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the"
             " stack of these members, or run etcdctl member remove for each of them. To leave the cluster to them"
             " instead, see docs/guides/migrating.md#move-a-cluster-out-of-a-stack"
-        )
-    if obstacle:
-        raise CommandError(
-            f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}. To delete the stack"
-            " all the same, add --without-snapshot"
         )
 
 
@@ -166,4 +276,6 @@ def _print_restore_command(account: Account, stack: Stack, options: str) -> None
                 *_list_restore_options(stack),
             )
             command = " ".join(filter(None, ("etcd-resize", options, "restore", restore_arguments)))
+            if stack.parameters.get("Tls") != "off":
+                print("A new stack has a new certificate authority, so its clients need new certificates.")
             print(f"This creates the cluster again from its newest snapshot:\n{command}")

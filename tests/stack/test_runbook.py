@@ -60,7 +60,6 @@ PAGE = {
 LOGS_COMMANDS = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
 (MAINTENANCE_LOG_COMMAND,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")
 LIST_SUBNETS_COMMANDS = read_commands_inline("docs/reference/errors.md", "etcd-resize vpc --instance-type")
-SAVE_SNAPSHOT_COMMANDS = read_commands_inline("docs/incidents/failed-deletion.md", "etcdctl snapshot")
 (SINGLE_ENDPOINT_COMMAND,) = read_commands_inline(
     "docs/guides/clients.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
 )
@@ -396,10 +395,9 @@ def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> No
     with world.inject_fault("kept/calls", refused):
         assert world.try_delete() == "DELETE_FAILED"
     assert resolve_endpoint_addresses(playground, "kept") == {world.machines[0].address}
-    use_address = f"export ETCDCTL_ENDPOINTS=https://{world.machines[0].address}:2379"
-    assert "Snapshot saved" in desk.run_commands([use_address, *SAVE_SNAPSHOT_COMMANDS])
-    (without,) = PAGE[FAILED_DELETION_SECTION]
-    desk.run_commands(without, answers="kept\n")
+    (delete,) = PAGE[FAILED_DELETION_SECTION]
+    last_step = desk.run_commands([f"! {delete[0]}"]).rpartition("are lost:")[2].split("\n")[1]
+    desk.run_commands([last_step], answers="kept\n")
     assert (world.machines, world.exists) == ([], False)
     assert playground.client("route53").list_hosted_zones()["HostedZones"] == []
 

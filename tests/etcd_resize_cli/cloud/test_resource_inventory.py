@@ -20,7 +20,6 @@ from etcd_resize_cli.cloud.resource_inventory import (
     StackResource,
 )
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
-from etcd_resize_cli.deletion import last_snapshot
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
 from tests.support.fakes.situations import parse_situation
 
@@ -158,16 +157,6 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
         "Provider",
         "etcd-Watch-1.ClusterHealth",
     ]
-
-
-@pytest.mark.parametrize(("left", "refused"), [((CLUSTER,), True), ((CLUSTER, PROVIDER), False), ((), False)])
-def test_deletion_is_not_retried_if_the_cluster_remains_without_its_functions(
-    left: tuple[StackResource, ...], *, refused: bool
-) -> None:
-    assert (
-        bool(last_snapshot.describe_missing_resources_blocking_deletion(Inventory(left), "DELETE_FAILED"))
-        == refused
-    )
 
 
 def test_leftover_instance_is_terminated_before_its_stack_is_deleted(

@@ -1,27 +1,36 @@
-"""Test the checks before ``etcd-resize delete``, and what it prints."""
+"""Test what ``etcd-resize delete`` checks, what it terminates and deletes, and what it prints."""
 
 from __future__ import annotations
 
 import io
 import json
+import re
 import shlex
 from argparse import Namespace
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from io import StringIO
 from types import SimpleNamespace
-from typing import cast
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize.errors import Missing
+from etcd_resize.planning.dns import build_dns_records
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deletion import last_snapshot, procedure
+from etcd_resize_cli.deletion import last_snapshot, procedure, unsaved_data
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import delete as delete_command
+from tests.support.fakes.deletable_account import NAMES, STATE, DeletableAccount, FakeInstance
+
+OWN_RECORDS = build_dns_records(NAMES, tls=True)
 
 
 @pytest.fixture(autouse=True)
@@ -32,6 +41,7 @@ def _with_all_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """CloudFormation would delete the functions and their key, even if the last snapshot fails."""
     failure = {"errorType": "Missing", "errorMessage": str(Missing("etcd/stacks/etcd/state.json"))}
+    monkeypatch.setattr(unsaved_data, "list_remaining_instances", lambda *_: [])
     account = Mock()
     account.client().invoke.return_value = {
         "FunctionError": "Unhandled",
@@ -82,6 +92,7 @@ def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
 ) -> None:
     """A failed deletion removes the functions, so correcting the password afterwards would not help."""
     health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
+    monkeypatch.setattr(unsaved_data, "list_remaining_instances", lambda *_: [])
     monkeypatch.setattr(
         procedure, "get_cluster_stack", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {})
     )
@@ -103,6 +114,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     monkeypatch.setattr(
         last_snapshot, "fetch_health_report", lambda *_: parse_report({"state": "healthy", "members": []})
     )
+    monkeypatch.setattr(unsaved_data, "read_own_state", lambda *_: None)
     monkeypatch.setattr(procedure.snapshots, "list_snapshots", lambda *_: snapshots)
     monkeypatch.setattr(procedure.service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
     watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
@@ -110,7 +122,9 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     account = SimpleNamespace(client=lambda _: SimpleNamespace(delete_stack=lambda **_: None))
     arguments = build_parser().parse_args(["delete", "--yes", *options])
     assert delete_command.run(cast("Account", account), "orders", arguments) == 0
-    command = shlex.split(capsys.readouterr().out.splitlines()[-1])
+    *notices, last_line = capsys.readouterr().out.splitlines()
+    assert "its clients need new certificates" in notices[-2]
+    command = shlex.split(last_line)
     assert command[:-4] == ["etcd-resize", *options, "restore", "s3://b/my last.db"]
     restore = build_parser().parse_args(command[1:])
     assert {*restore.words} == {"ClusterSize=5", "SnapshotRate=rate(2 hours)"}
@@ -128,3 +142,271 @@ def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
     with pytest.raises(CommandError, match="nothing was deleted"):
         delete_command.run(cast("Account", None), "etcd", build_parser().parse_args(["delete"]))
     assert "snapshot" not in capsys.readouterr().out
+
+
+def fail_first_deletion(*, takes_snapshot: bool = True) -> DeletableAccount:
+    """Return a stack whose deletion the provider function has accepted, but whose stranded member still serves."""
+    account = DeletableAccount(status="DELETE_FAILED", report=None)
+    account.accept_deletion(takes_snapshot=takes_snapshot)
+    return account
+
+
+def assert_nothing_is_deleted(account: DeletableAccount, *options: str) -> str:
+    """Assert that the command refuses before it asks for confirmation, and return its message."""
+    with pytest.raises(CommandError, match=r"^nothing was deleted") as refusal:
+        account.run_delete(*options, confirm=Mock(side_effect=AssertionError))
+    assert account.deletion_modes == []
+    assert all(instance.is_protected for instance in account.instances.values())
+    return str(refusal.value)
+
+
+@pytest.mark.parametrize("is_protected", [True, False])
+def test_last_snapshot_of_this_run_allows_terminating_a_stranded_member(*, is_protected: bool) -> None:
+    account = DeletableAccount(
+        instances={"i-1": FakeInstance(is_protected=is_protected)}, records=[*OWN_RECORDS]
+    )
+    account.handle_delete = account.accept_deletion
+    account.run_delete()
+    assert (account.status, account.list_remaining_instances(), account.records) == (
+        "DELETE_COMPLETE",
+        [],
+        [],
+    )
+
+
+@pytest.mark.parametrize("is_protected", [True, False])
+@pytest.mark.parametrize(
+    "outcome", ["refused", "refused after the snapshot", "no snapshot", "state unreadable"]
+)
+def test_attempt_without_an_accepted_last_snapshot_terminates_nothing(
+    outcome: str, *, is_protected: bool
+) -> None:
+    """The Name tag is edited, because users may do that, and the records must stay all the same."""
+    account = DeletableAccount(records=[*OWN_RECORDS])
+    account.instances["i-1"] = FakeInstance(name="renamed", is_protected=is_protected)
+    account.store_last_snapshot()  # An earlier restore has taken this one.
+
+    def handle_delete() -> None:
+        if outcome != "refused":
+            account.accept_deletion(takes_snapshot=outcome != "no snapshot")
+        if outcome == "refused after the snapshot":
+            account.state = account.state and replace(account.state, deleting=False)
+        if outcome == "state unreadable":
+            account.state = None
+
+    account.handle_delete = handle_delete
+    with pytest.raises(
+        CommandError, match=r"(?s)^the deletion has stopped, .*\(i-1\) may hold .* snapshot save"
+    ):
+        account.run_delete()
+    assert (account.list_remaining_instances(), account.records) == (["i-1"], OWN_RECORDS)
+
+
+@pytest.mark.parametrize("is_accepted", [True, False])
+def test_deletion_without_a_quorum_needs_only_the_consent_of_the_function(
+    capsys: pytest.CaptureFixture[str], *, is_accepted: bool
+) -> None:
+    account = DeletableAccount(report={"state": "unavailable", "members": []})
+    if is_accepted:
+        account.handle_delete = partial(account.accept_deletion, takes_snapshot=False)
+    account.instances["i-1"].is_protected = is_accepted
+    with suppress(CommandError):
+        account.run_delete()
+    assert account.list_remaining_instances() == ([] if is_accepted else ["i-1"])
+    assert "gets no last snapshot" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_protected", [True, False])
+def test_failed_creation_loses_only_its_unprotected_instances(*, is_protected: bool) -> None:
+    account = DeletableAccount(status="ROLLBACK_FAILED", report=None, state=None)
+    account.instances["i-1"].is_protected = is_protected
+    with suppress(CommandError):
+        account.run_delete()
+    assert account.list_remaining_instances() == (["i-1"] if is_protected else [])
+
+
+@pytest.mark.parametrize("is_protected", [True, False])
+def test_stack_that_has_left_a_joined_cluster_terminates_only_unprotected_instances(
+    *, is_protected: bool
+) -> None:
+    account = DeletableAccount(status="DELETE_FAILED", state=replace(STATE, members=()))
+    account.parameters["ExistingEndpoints"] = "https://10.9.0.1:2379"
+    account.instances["i-1"].is_protected = is_protected
+    with suppress(CommandError):
+        account.run_delete()
+    assert account.list_remaining_instances() == (["i-1"] if is_protected else [])
+
+
+def test_failed_deletion_of_a_failed_creation_needs_no_snapshot() -> None:
+    account = fail_first_deletion(takes_snapshot=False)
+    account.state = account.state and replace(account.state, reconciled_member_lists=())
+    account.run_delete()
+    assert account.status == "DELETE_COMPLETE"
+
+
+def stop_member(
+    account: DeletableAccount, seconds_before_snapshot: float = 3600, state: str = "stopped"
+) -> None:
+    account.instances["i-1"] = FakeInstance(state=state, stopped_at=account.now - seconds_before_snapshot)
+
+
+def change_state(account: DeletableAccount, **changes: Any) -> None:
+    account.state = account.state and replace(account.state, **changes)
+
+
+UNSAVED_WRITES: dict[str, Callable[[DeletableAccount], object]] = {
+    "the member runs": partial(stop_member, state="running"),
+    "the member hangs in its stop": partial(stop_member, state="stopping"),
+    "the member was stopped after the snapshot": partial(stop_member, seconds_before_snapshot=-3600),
+    "the member was still stopping during the snapshot": partial(stop_member, seconds_before_snapshot=5),
+    "the snapshot is deleted": lambda account: setattr(account, "snapshots", []),
+    "the snapshot is an hourly one": lambda account: setattr(
+        account, "snapshots", [name.removeprefix("last-") for name in account.snapshots or ()]
+    ),
+    "the snapshot is older than the deletion": lambda account: account.accept_deletion(takes_snapshot=False),
+    "the bucket is deleted": lambda account: setattr(account, "snapshots", None),
+    "the state is unreadable": lambda account: setattr(account, "state", None),
+    "the state belongs to an earlier stack": partial(change_state, stack_id="arn:stack/etcd/0"),
+    "the deletion was refused": partial(change_state, deleting=False),
+    "the state has lost its members": partial(change_state, deleting=False, members=()),
+}
+"""The changes after which a member that was stopped long before the last snapshot may hold unsaved writes."""
+
+
+@pytest.mark.parametrize("case", UNSAVED_WRITES)
+def test_earlier_deletion_does_not_vouch_for_unsaved_writes(case: str) -> None:
+    """Regression test: the command promised a last snapshot, took none, and terminated a member that served."""
+    account = fail_first_deletion()
+    stop_member(account)
+    UNSAVED_WRITES[case](account)
+    assert "etcd-1 (i-1) may hold writes that no snapshot has" in assert_nothing_is_deleted(account)
+    account.run_delete("--without-snapshot")
+    assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])
+
+
+@pytest.mark.parametrize("case", ["stopped", "no member", "terminated"])
+def test_earlier_last_snapshot_suffices_if_no_write_was_possible_since(
+    case: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    account = fail_first_deletion()
+    stop_member(account, state="running" if case == "no member" else case)
+    if case == "no member":
+        account.instances["i-1"].address = "10.0.0.9"
+    account.run_delete()
+    assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])
+    assert "takes no further snapshot" in capsys.readouterr().out
+
+
+def test_instance_that_starts_during_the_confirmation_is_not_deleted() -> None:
+    account = fail_first_deletion()
+    stop_member(account)
+    with pytest.raises(CommandError, match=r"^nothing was deleted"):
+        account.run_delete(confirm=lambda *_: stop_member(account, state="running"))
+    assert account.deletion_modes == []
+
+
+def test_command_that_follows_a_running_deletion_does_not_trust_its_earlier_snapshot() -> None:
+    account = fail_first_deletion()
+    account.status = "DELETE_IN_PROGRESS"
+    with pytest.raises(CommandError, match=r"^the deletion has stopped"):
+        account.run_delete()
+    assert account.list_remaining_instances() == ["i-1"]
+
+
+def test_outdated_status_does_not_hide_that_the_functions_are_gone() -> None:
+    account = fail_first_deletion()
+    account.status = "UPDATE_COMPLETE"
+    assert "the health function does not exist" in assert_nothing_is_deleted(account)
+
+
+@pytest.mark.parametrize("obstacle", ["", "accepted before", "no quorum", "no proxy"])
+def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot(obstacle: str) -> None:
+    account = DeletableAccount(status="DELETE_FAILED", resources=("Cluster", "Provider", "Watch"))
+    account.resources += () if obstacle == "no proxy" else ("Inside",)
+    if obstacle == "accepted before":
+        account.accept_deletion()
+    if obstacle == "no quorum":
+        account.report = {"state": "unavailable", "members": []}
+    account.handle_delete = account.accept_deletion
+    if obstacle:
+        assert_nothing_is_deleted(account)
+    else:
+        account.run_delete()
+        assert account.status == "DELETE_COMPLETE"
+
+
+def test_deletion_is_not_repeated_if_the_cluster_remains_without_its_functions() -> None:
+    account = DeletableAccount(status="DELETE_FAILED", resources=("Cluster",), instances={})
+    assert assert_nothing_is_deleted(account).endswith("run etcd-resize delete --without-snapshot")
+
+
+def test_failed_trial_snapshot_deletes_nothing() -> None:
+    account = DeletableAccount(trial_error="S3 denies it")
+    with pytest.raises(CommandError, match=r"(?s)^nothing was deleted, .* S3 denies it.* snapshot save"):
+        account.run_delete()
+    assert account.deletion_modes == []
+
+
+def test_forced_deletion_is_refused_while_a_snapshot_works() -> None:
+    account = DeletableAccount()
+    with pytest.raises(CommandError, match=r"^--without-snapshot is only for"):
+        account.run_delete("--without-snapshot")
+    assert (account.deletion_modes, account.instances["i-1"].is_protected) == ([], True)
+
+
+def test_steps_save_the_data_of_a_member_without_any_function() -> None:
+    """tests/stack/test_failed_deletion.py runs such steps. The running instance has left the cluster."""
+    account = fail_first_deletion(takes_snapshot=False)
+    stop_member(account)
+    account.instances["i-0"] = FakeInstance("10.0.0.9")
+    lines = assert_nothing_is_deleted(account, "--stack", "etcd", "--region", "eu-west-1").splitlines()
+    commands = [re.sub(r"last-\w+-", "", line.strip()) for line in lines if line.startswith(" ")]
+    assert commands == [
+        "aws ec2 start-instances --instance-ids i-1 --region eu-west-1",
+        "aws kms cancel-key-deletion --key-id key-1 --region eu-west-1",
+        "aws kms enable-key --key-id key-1 --region eu-west-1",
+        'eval "$(etcd-resize --stack etcd --region eu-west-1 connect)"',
+        "export ETCDCTL_ENDPOINTS=https://10.0.0.1:2379",
+        unsaved_data.HEALTH_CHECK_COMMAND,
+        "etcdctl snapshot save manual.db",
+        "aws s3 cp manual.db s3://bucket/etcd/snapshots/manual.db --region eu-west-1",
+        "etcd-resize --stack etcd --region eu-west-1 delete --without-snapshot",
+    ]
+
+
+@pytest.mark.parametrize("is_rerun", [False, True], ids=["instance runs", "instance is gone"])
+def test_forced_deletion_without_a_bucket_deletes_the_records_and_the_zone(*, is_rerun: bool) -> None:
+    """Regression test: the records kept the zone, whose name then prevented a new stack."""
+    account = DeletableAccount(state=None, snapshots=None, report=None, records=[*OWN_RECORDS])
+    if is_rerun:
+        account.status, account.instances = "DELETE_FAILED", {}
+    account.run_delete("--without-snapshot")
+    assert (account.status, account.records, {*account.deletion_modes}) == (
+        "DELETE_COMPLETE",
+        [],
+        {"STANDARD"},
+    )
+
+
+@pytest.mark.parametrize("has_state", [True, False])
+@pytest.mark.parametrize("difference", ["name", "address", "domain", "instance"])
+def test_records_of_another_cluster_stay(
+    difference: str, capsys: pytest.CaptureFixture[str], *, has_state: bool
+) -> None:
+    other = {
+        "name": replace(NAMES, name="etcd-2"),
+        "address": replace(NAMES, address="10.9.0.1"),
+        "domain": replace(NAMES, domain=f"staging.{NAMES.domain}", address="10.9.0.1"),
+        "instance": NAMES,
+    }[difference]
+    account = DeletableAccount(status="DELETE_FAILED", state=STATE if has_state else None, instances={})
+    if difference == "instance":  # Another stack has created a member with our name at our former address.
+        account.instances["i-2"] = FakeInstance(stack_id="arn:stack/other-Member1-ABCDEF/1")
+    foreign_records = build_dns_records(other, tls=True)
+    account.records = [*foreign_records, *(OWN_RECORDS if difference in {"name", "domain"} else ())]
+    account.run_delete("--without-snapshot")
+    assert account.records == foreign_records
+    assert all(
+        instance.state == "running" and instance.is_protected for instance in account.instances.values()
+    )
+    assert "The AWS::Route53::HostedZone Z1 stays" in capsys.readouterr().out
