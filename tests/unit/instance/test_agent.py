@@ -307,6 +307,20 @@ def test_join_command_starts_etcd_and_moves_old_data_aside(instance: FakeInstanc
     wait_until(lambda: not list(instance.runtime_dir.glob("request.*")), "the requests are deleted")
 
 
+@pytest.mark.parametrize(("created", "kept"), [("snap", "old"), ("wal", "new")])
+def test_repeated_join_command_keeps_the_old_data_unless_etcd_has_become_a_member(
+    instance: FakeInstance, created: str, kept: str
+) -> None:
+    """Regression test: the files of a mere attempt to join replaced the data that had been moved aside."""
+    instance.mark_installed()
+    for name, folder in (("old", "wal"), ("new", created)):
+        (instance.data / "member" / folder).mkdir(parents=True)
+        (instance.data / "member" / name).touch()
+        agent.AgentClient().send_command(IDENTITY, JOIN_COMMAND.format("existing"))
+        assert not (instance.data / "member").exists()
+    assert Path(f"{instance.data}.left", kept).exists()
+
+
 def test_etcd_s_heap_is_limited_to_a_part_of_the_memory_unless_the_user_has_a_limit(
     instance: FakeInstance,
 ) -> None:

@@ -27,8 +27,14 @@ move_data_aside() {
     rm -f "$STOPPED_JOIN_FILE" "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
     [ -e "$DATA/member" ] || return 0
     # The data can be on another volume, so only the syncs keep the changes of both directories in order.
-    sync . && stop_etcd && rm -rf "$PREVIOUS_DATA_DIR" && mv "$DATA/member" "$PREVIOUS_DATA_DIR" &&
-        sync "$DATA" "${PREVIOUS_DATA_DIR%/*}/"
+    sync . && stop_etcd || return
+    if [ -e "$PREVIOUS_DATA_DIR" ] && [ ! -e "$JOINED_FILE" ] && [ ! -e "$WAL_DIR" ]; then
+        # etcd has only tried to join since the last command. Its empty database must not replace the previous data.
+        rm -rf "$DATA/member" || return
+    else
+        rm -rf "$PREVIOUS_DATA_DIR" && mv "$DATA/member" "$PREVIOUS_DATA_DIR" || return
+    fi
+    sync "$DATA" "${PREVIOUS_DATA_DIR%/*}/"
 }
 
 # End a stop durably, so that etcd can start with the given join file.
