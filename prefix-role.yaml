@@ -129,7 +129,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '27'}
+        - {Key: 'etcd-resize:revision', Value: '28'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
         - {Key: 'etcd-resize:prefix', Value: !Ref Prefix}
@@ -176,7 +176,7 @@ Resources:
             Action: route53:ChangeResourceRecordSets
             Resource: !Sub arn:${AWS::Partition}:route53:::hostedzone/*
             Condition:
-              ForAllValues:StringEquals: {'route53:ChangeResourceRecordSetsRecordTypes': [A, SRV]}
+              ForAllValues:StringEquals: {'route53:ChangeResourceRecordSetsRecordTypes': [A, SOA, SRV]}
               ForAllValues:StringLike:
                 route53:ChangeResourceRecordSetsNormalizedRecordNames: !Split
                   - ','
@@ -228,7 +228,7 @@ Resources:
                ec2:DeleteNetworkInterface, ec2:DescribeAvailabilityZones, ec2:DescribeImages,
                ec2:DescribeInstanceStatus, ec2:DescribeInstances, ec2:DescribeNetworkInterfaces,
                ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints, ec2:DescribeVpcs,
-               ec2:UnassignPrivateIpAddresses]
+               ec2:UnassignPrivateIpAddresses, route53:ListHostedZonesByVPC]
             Resource: '*'
           - Effect: Allow
             Action:

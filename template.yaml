@@ -225,7 +225,8 @@ Parameters:
     ConstraintDescription: must be a DNS name with a dot in it, like etcd.internal, or off
     Description: >-
       The DNS domain of the cluster. Each member has a name in it, like etcd-1.etcd.internal. If this is empty, the domain
-      is the name of the stack followed by .internal. With off, the stack creates no DNS names.
+      is the name of the stack followed by .internal. With off, the stack creates no DNS names. A change ends the old
+      names, and so cuts off the clients that use them.
   HostedZoneId:
     Type: String
     Default: ''
@@ -233,7 +234,8 @@ Parameters:
     ConstraintDescription: must be the ID of a private hosted zone, like Z0123456789ABC
     Description: >-
       An existing private hosted zone of the VPC, in which the stack creates the DNS names. If you set this, also set Domain
-      to a name in this zone that no other cluster uses. If this is empty, the stack creates a new zone.
+      to a name in this zone that no other cluster uses. If this is empty, the stack creates a new zone. While the names
+      move into or out of that zone, they do not resolve, and a resolver can remember that for up to 15 minutes.
   Tls:
     Type: String
     Default: 'on'
@@ -924,6 +926,18 @@ Resources:
                 - Effect: Allow # If an older permissions boundary denies this, the function waits a fixed time.
                   Action: route53:GetChange
                   Resource: !Sub arn:${AWS::Partition}:route53:::change/*
+                - !If # To check a move to HostedZoneId. If an older permissions boundary denies this, the update only warns.
+                  - HasHostedZone
+                  - Effect: Allow
+                    Action: [ec2:DescribeVpcs, route53:ListHostedZonesByVPC] # Route 53 looks the VPC up as the caller.
+                    Resource: '*' # These actions have no resource-level permissions.
+                  - !Ref AWS::NoValue
+                - !If # To check whether the previous zone exists, and whether the stack can delete it.
+                  - HasHostedZone
+                  - Effect: Allow
+                    Action: route53:ListResourceRecordSets
+                    Resource: !Sub arn:${AWS::Partition}:route53:::hostedzone/*
+                  - !Ref AWS::NoValue
           - !Ref AWS::NoValue
         - PolicyName: instances
           PolicyDocument:
@@ -1088,7 +1102,9 @@ Resources:
       Events:
         Awake: # Keeps the function active. After weeks without an invocation, the first one would fail.
           Type: Schedule
-          Properties: {Schedule: rate(1 day), Input: '{"awake": true}'}
+          Properties:
+            Schedule: rate(1 day)
+            Input: !If [MakesHostedZone, !Sub '{"awake": true, "zone": "${HostedZone}"}', '{"awake": true}']
 
   NetworkLog:
     Type: AWS::Logs::LogGroup
@@ -1404,6 +1420,7 @@ Resources:
       ServiceToken: !GetAtt NetworkProvider.Arn
       ServiceTimeout: 180
       HostedZoneId: !Ref HostedZone
+      Owner: stack # So the function may lower the TTL of the SOA record, for which resolvers cache a missing name.
 
   # --- The settings. They are validated together before anything costs money, and stored for the functions ------------
 

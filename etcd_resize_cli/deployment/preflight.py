@@ -9,19 +9,19 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
-from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws.queries import list_stack_resources, parse_image
+from etcd_resize.aws.queries import list_domain_records, list_private_zones, list_stack_resources, parse_image
 from etcd_resize.errors import Problem
+from etcd_resize.model.dns import get_record_key
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize_cli.cloud import denials, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
 from etcd_resize_cli.deployment import quota
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
+from etcd_resize_cli.deployment.risks import get_domain
 from etcd_resize_cli.errors import CommandError
 
 REQUIRED_PARAMETERS = {"ClusterSize", "ImageId", "InstanceType", "SubnetIds", "VolumeSize", "VpcId"}
@@ -204,21 +204,24 @@ def _check_dns_conflicts(
     Two zones conflict if they have the same name, or if the new zone would hide records of the existing one.
     Records can be hidden because a VPC queries only the private zone with the longest matching name.
     """
-    domain = _get_stack_domain(name, values)
-    if values.get("HostedZoneId") or domain in {"", _get_stack_domain(name, before)}:
+    domain = get_domain(name, values)
+    keeps_domain = domain == get_domain(name, before)
+    if values.get("HostedZoneId") or not domain or (keeps_domain and not before.get("HostedZoneId")):
         return
-    for zone in _list_private_zones(account, values["VpcId"]):
-        apex = zone["Name"].lower()
-        if apex == domain:
-            text = f"the VPC has a hosted zone {domain[:-1]} already"
-        elif domain.endswith(f".{apex}") and (
-            hidden := _list_dns_record_names_under_domain(account, zone["HostedZoneId"], domain)
+    for zone in list_private_zones(account.client("route53"), values["VpcId"], account.region):
+        remedy = f"set another Domain, like Domain=etcd.{domain}"
+        has_own_records = keeps_domain and zone.id == before["HostedZoneId"]
+        if zone.name == domain:
+            text = f"the VPC has a hosted zone {domain} already"
+            remedy = f"set HostedZoneId={zone.id}" if keeps_domain else remedy
+        elif zone.contains(domain) and (
+            hidden := _list_names_in_domain(account, zone.id, domain, skip_members=has_own_records)
         ):
-            text = f"the stack's zone {domain[:-1]} would hide {hidden[0][:-1]} of the zone {apex[:-1]} from the VPC"
+            text = f"the stack's zone {domain} would hide {hidden[0]} of the zone {zone.name} from the VPC"
         else:
             continue
-        if not _is_hosted_zone_of_failed_stack(account, name, zone["HostedZoneId"]):
-            yield Problem("refused", text, f"set another Domain, like Domain=etcd.{domain[:-1]}")
+        if not _is_hosted_zone_of_failed_stack(account, name, zone.id):
+            yield Problem("refused", text, remedy)
 
 
 def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -> bool:
@@ -236,31 +239,16 @@ def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -
     )
 
 
-def _get_stack_domain(name: str, values: ParameterValues) -> str:
-    """Return the stack's DNS domain with a trailing dot, or an empty string if ``Domain`` is off."""
-    domain = values.get("Domain", "off")
-    if domain == "off":
-        return ""
-    return f"{(domain or f'{name}.internal').lower().rstrip('.')}."
-
-
-def _list_private_zones(account: Account, vpc: str) -> Iterator[Mapping[str, Any]]:
-    route53, page_arguments = account.client("route53"), dict[str, str]()
-    while True:
-        page = route53.list_hosted_zones_by_vpc(VPCId=vpc, VPCRegion=account.region, **page_arguments)
-        yield from page["HostedZoneSummaries"]
-        if not page.get("NextToken"):
-            return
-        page_arguments = {"NextToken": page["NextToken"]}
-
-
-def _list_dns_record_names_under_domain(account: Account, zone: str, domain: str) -> list[str]:
+def _list_names_in_domain(account: Account, zone: str, domain: str, *, skip_members: bool) -> list[str]:
     """Return the record names of a hosted zone that equal ``domain`` or lie below it.
 
-    Route 53 lists these names consecutively. Only the first page is read.
+    ``skip_members`` leaves out the records of the domain's members, which move to the new zone.
     """
     with suppress(ClientError):  # The zone may belong to another account.
-        page = account.client("route53").list_resource_record_sets(HostedZoneId=zone, StartRecordName=domain)
-        names = (record["Name"].replace("\\052", "*") for record in page["ResourceRecordSets"])
-        return list(takewhile(lambda name: f".{name}".endswith(f".{domain}"), names))
+        keys = map(get_record_key, list_domain_records(account.client("route53"), zone, domain))
+        return [
+            name.replace("\\052", "*")
+            for name, _, identifier in keys
+            if not (skip_members and identifier.endswith(("-blue", "-green")))
+        ]
     return []

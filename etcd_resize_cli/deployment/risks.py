@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.dns import normalize_name
+from etcd_resize.model.membership import is_ip_address, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.specs import ADVERTISED_NAME
@@ -15,6 +17,8 @@ from etcd_resize_cli.deployment.preview import find_replaced_member_numbers
 SMALLEST_REDUNDANT_SIZE = 3
 """The smallest number of members that keeps its quorum after the loss of one."""
 DISCOVERY_HELP = "docs/guides/replacing.md#programs-that-ask-etcd-for-its-members"
+DOMAIN_HELP = "docs/guides/networks.md#change-the-domain"
+ZONE_HELP = "docs/guides/networks.md#move-the-names-to-another-hosted-zone"
 
 
 def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
@@ -32,6 +36,32 @@ def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
         )
     if requested.get("EtcdVersion") != stack.parameters.get("EtcdVersion"):
         yield from describe_upgrade_risk(stack, requested.get("EtcdVersion", ""))
+    yield from _describe_dns_risk(stack, {**stack.parameters, **requested})
+
+
+def get_domain(stack_name: str, parameters: Mapping[str, str]) -> str:
+    """Return the normalized DNS domain that a stack has with these parameters, or an empty string if it has none."""
+    domain = parameters.get("Domain", "off")
+    return "" if domain == "off" else normalize_name(domain or f"{stack_name}.internal")
+
+
+def _describe_dns_risk(stack: Stack, after: Mapping[str, str]) -> Iterator[str]:
+    """Yield a description if an update to the parameters ``after`` ends or interrupts the stack's DNS names.
+
+    The stack's own zone hides every other one. It is empty before its records are written, and after they are deleted.
+    """
+    if not (domain := get_domain(stack.name, stack.parameters)):
+        return
+    if get_domain(stack.name, after) != domain:
+        yield (
+            f"The old names in {domain} stop resolving, so a client that still uses them loses etcd when it"
+            f" reconnects, and Patroni demotes its primary. Follow the order in {DOMAIN_HELP}."
+        )
+    elif bool(stack.parameters.get("HostedZoneId")) != bool(after.get("HostedZoneId")):
+        yield (
+            f"{domain} will not resolve while the stack's own zone is empty and hides the other one, and a resolver"
+            f" can remember that for up to 15 minutes. Clients cannot open new connections meanwhile ({ZONE_HELP})."
+        )
 
 
 def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
@@ -64,13 +94,16 @@ def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: S
     """
     if state and state.external_endpoints:
         return  # The members outside the stack stay.
-    domain_parameter = stack.parameters.get("Domain", "")
-    keeps_domain = requested.get("Domain", domain_parameter) == domain_parameter
-    domain = stack.outputs.get("Domain", "") if keeps_domain else ""
-    if not domain or (
-        state and all(member.launch_settings[ADVERTISED_NAME] != domain for member in state.members)
+    domain = get_domain(stack.name, {**stack.parameters, **requested})
+    endpoints = stack.outputs.get("ClientEndpoints", "")
+    if (
+        not domain
+        or domain != get_domain(stack.name, stack.parameters)
+        or (state and all(member.launch_settings[ADVERTISED_NAME] != domain for member in state.members))
     ):
         cause = "advertise no DNS name that outlives them"
+    elif endpoints and all(is_ip_address(parse_host(url)) for url in endpoints.split(",")):
+        cause = f"advertise {domain}, but ClientEndpoints has addresses because clients cannot use that name"
     elif state is None:
         cause = "may advertise no DNS name that outlives them"
     else:

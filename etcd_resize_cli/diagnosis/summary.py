@@ -15,6 +15,7 @@ from etcd_resize.model.report import (
     HealthReport,
     ReportedMember,
 )
+from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.model.text import format_command, format_name
 from etcd_resize.planning.health.assessment import (
     Quorum,
@@ -155,6 +156,11 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
     if names == "none":
         return ""
     notice = f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
+    if ADVERTISED_NAME in names:
+        notice += (
+            "\nIf Domain has changed, first give all clients the new ClientEndpoints, because a replacement closes"
+            " their connections (docs/guides/networks.md#change-the-domain)."
+        )
     if PEER_NAME_CHECK in names:
         notice += (
             f"\nThose with {PEER_NAME_CHECK} do not check their peers' names, so any certificate of the certificate"

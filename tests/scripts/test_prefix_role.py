@@ -390,6 +390,12 @@ def test_command_predicts_what_the_functions_and_the_operators_may_use(
             assert any(build_reach("orders", named).find_unreachable_values({name: spelling})) != expected
 
 
+@pytest.mark.parametrize(("name", "expected"), [("orders.internal", True), ("billing.internal", False)])
+def test_functions_may_change_the_soa_record_only_of_the_prefixs_zones(name: str, *, expected: bool) -> None:
+    context = {f"{RECORD_KEY}NormalizedRecordNames": [name], f"{RECORD_KEY}RecordTypes": ["SOA"]}
+    assert is_allowed(get_statements("functions"), RECORD_KEY, ZONE, context) == expected
+
+
 def test_policies_fit_with_the_longest_prefix_and_two_entries_in_each_list() -> None:
     named = dict.fromkeys(LIST_PARAMETERS, f"{'a' * 30},{'b' * 30}")
     for name, statements in build_documents("x" * MAX_PREFIX_LENGTH, "aws-us-gov", **named).items():

@@ -14,7 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, paginate, parse_tags
 from etcd_resize.errors import Refused
-from etcd_resize.model.dns import DnsRecord, get_record_key
+from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
 from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.records import is_nested_stack
 
@@ -154,6 +154,20 @@ def list_domain_records(route53: Any, zone: str, domain: str) -> list[DnsRecord]
         route53, "list_resource_record_sets", "ResourceRecordSets", HostedZoneId=zone, StartRecordName=domain
     )
     return list(takewhile(lambda record: f".{get_record_key(record)[0]}".endswith(f".{domain}"), records))
+
+
+def list_private_zones(route53: Any, vpc: str, region: str) -> list[ZoneSummary]:
+    """Return the private hosted zones that are associated with a VPC, except through a Route 53 profile."""
+    zones, page_arguments = list[ZoneSummary](), dict[str, str]()
+    while True:  # boto3 has no paginator for this operation.
+        page = route53.list_hosted_zones_by_vpc(VPCId=vpc, VPCRegion=region, **page_arguments)
+        zones += [
+            ZoneSummary(zone["HostedZoneId"], normalize_name(zone["Name"]))
+            for zone in page["HostedZoneSummaries"]
+        ]
+        if not page.get("NextToken"):
+            return zones
+        page_arguments = {"NextToken": page["NextToken"]}
 
 
 def build_change_batch(upserts: Iterable[DnsRecord], deletions: Iterable[DnsRecord]) -> dict[str, Any]:

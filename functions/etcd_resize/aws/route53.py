@@ -4,15 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import CLIENT_CONFIG, get_error_code, lazy_client, translate_aws_errors
-from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
-from etcd_resize.errors import Refused
-from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
+from etcd_resize.aws import CLIENT_CONFIG, get_error_code, lazy_client, paginate, translate_aws_errors
+from etcd_resize.aws.queries import (
+    ZONE_NOT_FOUND_CODE,
+    build_change_batch,
+    list_domain_records,
+    list_private_zones,
+)
+from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
+from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, get_record_values
 
 _CLIENT_CONFIG = CLIENT_CONFIG.merge(Config(read_timeout=5))
 """The timeout is short, because an outage of Route 53 must not hold up a change of the membership."""
+
+
+def list_vpc_zones(vpc: str, region: str) -> list[ZoneSummary]:
+    """Return the private hosted zones that are associated with a VPC. Raise Refused if the call fails."""
+    with translate_aws_errors(f"list the hosted zones of {vpc}"):
+        return list_private_zones(boto3.client("route53", config=_CLIENT_CONFIG), vpc, region)
 
 
 class HostedZone:
@@ -43,6 +55,26 @@ class HostedZone:
         """Return whether a change has reached all name servers."""
         with translate_aws_errors(f"look up a change of the hosted zone {self._id}"):
             return bool(self._route53.get_change(Id=change_id)["ChangeInfo"]["Status"] == "INSYNC")
+
+    def read_name(self) -> str:
+        """Return the name of the zone."""
+        return get_record_key(self._read_soa_record())[0]
+
+    def limit_negative_ttl(self, seconds: int) -> None:
+        """Make resolvers cache a missing name for at most this long, by lowering the SOA record's TTL (RFC 2308)."""
+        record = self._read_soa_record()
+        if record["TTL"] > seconds:
+            self.change_records([{**record, "TTL": seconds}])
+
+    def _read_soa_record(self) -> DnsRecord:
+        """Return the zone's SOA record. Route 53 lists the records of the zone's own name first."""
+        with translate_aws_errors(f"list the records in the hosted zone {self._id}"):
+            for record in paginate(
+                self._route53, "list_resource_record_sets", "ResourceRecordSets", HostedZoneId=self._id
+            ):
+                if record["Type"] == "SOA":
+                    return dict(record)
+        raise Refused(f"Route 53 lists no SOA record in the hosted zone {self._id}", RETRY_LATER_REMEDY)
 
     def list_member_names_by_address(self, domain: str) -> dict[str, str]:
         """Return a mapping from IP address to member name, read from the zone's A records for ``domain``."""

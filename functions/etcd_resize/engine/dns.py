@@ -36,6 +36,9 @@ POLL_INTERVAL_SECONDS = 1.0
 LOOKUP_ROUNDS = 2
 """How often each name must be missed before the names count as unresolvable."""
 PROPAGATION_REASON = "Route 53 is sending the changed DNS records to its name servers"
+PENDING_NAMES_WARNING = (
+    "Route 53 may not serve the new DNS names yet, so wait a few minutes before a client looks them up"
+)
 NEW_NAMES_REMEDY = (
     "Domain must lie in the zone HostedZoneId, and among the Domains of a prefix role."
     " If Route 53 has an outage, try again later"
@@ -76,6 +79,10 @@ class DnsPublisher:
         """Whether an earlier event has published the domain."""
         self._must_finish = False
         """Whether the event must fail if its last publication does."""
+        self._is_move = False
+        """Whether the event is an update that moves the names to another domain or zone."""
+        self._is_move_served = False
+        """Whether Route 53 is known to serve the names in their new place."""
 
     @cached_property
     def _zone(self) -> HostedZone:
@@ -86,7 +93,7 @@ class DnsPublisher:
     def warning(self) -> str:
         """Return a warning if the records may be wrong, or otherwise an empty string."""
         if not self._error:
-            return ""
+            return PENDING_NAMES_WARNING if self._is_move and not self._is_move_served else ""
         return f"the DNS records may be out of date ({self._error.problem.text}), so run {REPAIR_COMMAND}"
 
     def begin(self) -> None:
@@ -96,7 +103,12 @@ class DnsPublisher:
         """
         state, desired = self._stack.state, self._properties.members if self._properties else ()
         desired_addresses = {member.identity.address for member in desired}
-        if self._depends_on_new_names():
+        depends_on_new_names = self._depends_on_new_names()
+        # An earlier attempt of this event may have stored the new names already.
+        self._is_move = self._request.action == "Update" and (
+            depends_on_new_names or (state.lock.attempt > 1 and self._is_update_of_domain_or_zone())
+        )
+        if depends_on_new_names:
             self._publish_new_names()
             # After members have left, a rollback may be unable to bring them back.
             self._must_finish = state.addresses <= desired_addresses
@@ -121,11 +133,17 @@ class DnsPublisher:
             return False
         if self._request.action == "Create":
             return not (state.has_data or stack.settings.restore_from or stack.settings.endpoints)
+        is_stored = any(member.place == self._requested[0].place for member in state.dns_names)
+        return not is_stored and self._is_update_of_domain_or_zone()
+
+    def _is_update_of_domain_or_zone(self) -> bool:
+        """Return whether the last settings have changed the place of the names, and the stack is not rolling back."""
+        stack = self._stack
         before, after = (
             dict(stack.stored_settings.previous_properties),
             dict(stack.stored_settings.properties),
         )
-        if any(member.place == self._requested[0].place for member in state.dns_names) or all(
+        if not self._requested or all(
             before.get(name, "") == after.get(name, "") for name in ("Domain", "HostedZoneId")
         ):
             return False
@@ -333,6 +351,13 @@ class DnsPublisher:
             return Wait("caches", reason, poll_quickly=True, restarts_stabilization=False)
         return None
 
+    def wait_for_moved_names(self, deadline: float) -> None:
+        """Wait until Route 53 serves the names, if the event has moved them. ``warning`` reports a timeout.
+
+        The cleanup deletes the old names next, and a client that came too early would make the resolver cache a miss.
+        """
+        self._is_move_served = self._is_move and self._wait_until_published(deadline)
+
     def _poll_change(self, change: _Change) -> None:
         """Record when a change is in sync. If Route 53 does not tell, that is assumed after the documented time."""
         now = self._clock.monotonic()
@@ -353,10 +378,12 @@ class DnsPublisher:
         """Return whether there is evidence that the VPC does not resolve the cluster's names.
 
         That takes repeated misses of several names, because a lookup can get lost, and because a client may have made
-        the resolver cache the miss of one name. The wait for a new domain ends at the monotonic time ``deadline``.
+        the resolver cache the miss of one name. The wait for new names ends at the monotonic time ``deadline``.
         """
         names = self._list_propagated_names(-math.inf if is_rollback else deadline)
-        for number in range(LOOKUP_ROUNDS if names else 0):
+        # A new zone hides the old one while it is still empty, so clients may have caused a miss of every name.
+        cached_rounds = math.ceil(dns.NEGATIVE_TTL_SECONDS / POLL_INTERVAL_SECONDS) if self._is_move else 0
+        for number in range(cached_rounds + LOOKUP_ROUNDS if names else 0):
             self._clock.sleep(POLL_INTERVAL_SECONDS if number else 0.0)
             try:
                 if any(map(self._stack.services.proxy.can_resolve, names)):
@@ -369,12 +396,14 @@ class DnsPublisher:
     def _list_propagated_names(self, deadline: float) -> list[str]:
         """Return the names that are safe to look up. A resolver would cache the miss of any other name for minutes.
 
-        If the stack or the domain is new, this waits until Route 53 serves the new records.
+        If the stack is new, this waits until Route 53 serves the new records.
         """
         state, domain = self._stack.state, self._stack.settings.domain
         names = [domain, *(f"{managed.name}.{domain}".lower() for managed in state.members)]
         if not state.dns_names:  # The members' stacks have written the records.
             return names
+        if self._is_move:
+            return names if self._is_move_served else []
         if self._initial_names is None and self._is_domain_established:
             return [domain]
         # An earlier attempt of this event may have written the records only moments ago.
@@ -383,11 +412,15 @@ class DnsPublisher:
             old_names := [name for name in names if name in (self._initial_names or ())]
         ):
             return old_names
+        return names if self._wait_until_published(deadline) else []
+
+    def _wait_until_published(self, deadline: float) -> bool:
+        """Wait until Route 53 serves the last publication, and return whether it has confirmed that in time."""
         if self._error or self._publication.addresses is None or self._clock.monotonic() >= deadline:
-            return []
+            return False
         if not self._last_change:
             self._reconcile_records(self._publication.addresses, timeout=0.0, rewrite=True)
-        return names if self._last_change and self._wait_until_in_sync(self._last_change, deadline) else []
+        return self._last_change is not None and self._wait_until_in_sync(self._last_change, deadline)
 
     def _wait_until_in_sync(self, change: _Change, deadline: float) -> bool:
         """Wait until a change has reached all name servers, and return whether that happened in time."""

@@ -17,10 +17,11 @@ from etcd_resize.aws.bucket import Bucket, KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
-from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.aws.route53 import HostedZone, list_vpc_zones
 from etcd_resize.etcd import published
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.instance.reachability import download_verified
+from etcd_resize.model.dns import ZoneSummary
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.specs import ArchiveChecksums
 
@@ -62,6 +63,8 @@ class Services:
     """Returns the bucket with this name, which is in another region or account."""
     open_hosted_zone: Callable[[str], HostedZone] = HostedZone
     """Returns the hosted zone with this ID."""
+    list_vpc_zones: Callable[[str, str], list[ZoneSummary]] = list_vpc_zones
+    """Returns the private hosted zones that are associated with the VPC of this ID and region."""
     run_in_background: Callable[[Callable[[], None]], Future[None]] = run_in_thread
     """Starts a task that must not delay the event."""
 

@@ -36,11 +36,19 @@ from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import State
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
-from etcd_resize.planning.dns import build_dns_records, list_names_of_possible_voters, select_names_to_delete
+from etcd_resize.planning.dns import (
+    NEGATIVE_TTL_SECONDS,
+    build_dns_records,
+    list_names_of_possible_voters,
+    select_names_to_delete,
+)
 from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
 
 KEEP_ACTIVE_EVENT = {"awake": True}
-"""The event that a schedule sends every day, so that Lambda keeps the function active."""
+"""The event that a schedule sends every day, so that Lambda keeps the function active. If the stack has its own hosted
+zone, the event also has the key ``zone`` with its ID."""
+NEGATIVE_TTL_TIMEOUT_SECONDS = 15.0
+"""How long a change of the SOA record is retried. The members wait for it, and an older boundary always denies it."""
 RETRY_TIMEOUT_SECONDS = 60.0
 """How long a refused AWS call is retried. New permissions take a few seconds, and another stack may be changing the
 same endpoint."""
@@ -71,10 +79,14 @@ class ResourceResponse:
 def handler(event: object, context: Any) -> None:
     """Handle a CloudFormation event for one of the network's custom resources, and send the response.
 
-    A Delete is reported as successful even if it fails. The daily keep-alive event is ignored. Raises
+    A Delete is reported as successful even if it fails. The daily keep-alive event gets no response. Raises
     InvalidRequest, without sending a response, if any other event does not come from CloudFormation.
     """
-    if event == KEEP_ACTIVE_EVENT:
+    if isinstance(event, dict) and KEEP_ACTIVE_EVENT.items() <= event.items():
+        if zone := event.get(
+            "zone"
+        ):  # The permissions boundary may have denied this when the zone was created.
+            _limit_negative_ttl(zone)
         return
     response.check_event_origin(
         event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
@@ -305,15 +317,18 @@ def _read_states() -> list[State]:
 def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
     """Delay the deletion of a Route 53 hosted zone until its records are gone or a timeout expires.
 
-    This handles ``Custom::EtcdZone``, whose physical ID is the ID of the hosted zone. Create and Update only return
-    that ID.
+    This handles ``Custom::EtcdZone``, whose physical ID is the ID of the hosted zone. Create and Update return that
+    ID. If the stack has created the zone, they also shorten the time for which resolvers cache a missing name.
 
     After a change of ``Domain``, CloudFormation deletes the old zone while the members' stacks are still deleting
     their records in it. CloudFormation tries only three times. A leftover zone prevents its name from being used in
     the VPC again.
     """
     if request["RequestType"] != "Delete":
-        return ResourceResponse(request["ResourceProperties"]["HostedZoneId"])
+        properties = request["ResourceProperties"]
+        if properties.get("Owner") == "stack":
+            _limit_negative_ttl(properties["HostedZoneId"])
+        return ResourceResponse(properties["HostedZoneId"])
     zone = request["PhysicalResourceId"]
     with suppress(Refused):
         if any(names.zone == zone for names in list_names_of_possible_voters(_read_states())):
@@ -323,6 +338,15 @@ def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.
         logger.warning("the hosted zone %s may still have DNS records: %s", zone, reason.full_message)
     return ResourceResponse(zone)
+
+
+def _limit_negative_ttl(zone_id: str) -> None:
+    """Make resolvers forget a missing name of the stack's own zone quickly. A failure is only logged."""
+    limit = partial(HostedZone(zone_id).limit_negative_ttl, NEGATIVE_TTL_SECONDS)
+    try:
+        call_with_retries(limit, (Refused,), NEGATIVE_TTL_TIMEOUT_SECONDS, PAUSE_SECONDS)
+    except Refused as reason:
+        logger.warning("resolvers may cache a missing name for 15 minutes: %s", reason.full_message)
 
 
 def handle_public_address_resource(request: Event) -> ResourceResponse:

@@ -35,6 +35,21 @@ class MemberNames:
 
 
 @dataclass(frozen=True)
+class ZoneSummary:
+    """The ID and the normalized name of a hosted zone."""
+
+    id: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.id})"
+
+    def contains(self, name: str) -> bool:
+        """Return whether a normalized DNS name is the name of the zone, or lies below it."""
+        return f".{name}".endswith(f".{self.name}")
+
+
+@dataclass(frozen=True)
 class PublicationRecord:
     """The stored outcome of the last attempt to publish the voters' addresses."""
 
@@ -42,11 +57,16 @@ class PublicationRecord:
     """The reason why the attempt has failed, or empty if it has succeeded."""
 
 
+def normalize_name(name: str) -> str:
+    """Return a DNS name in lowercase and without a trailing dot."""
+    return name.rstrip(".").lower()
+
+
 def get_record_key(record: DnsRecord) -> DnsRecordKey:
     """Return the name, type and set identifier, which together identify a record in a hosted zone."""
-    return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier", "")
+    return normalize_name(record["Name"]), record["Type"], record.get("SetIdentifier", "")
 
 
 def get_record_values(record: DnsRecord) -> list[str]:
     """Return the values of a record without trailing dots, which Route 53 ignores. An alias record has none."""
-    return [entry["Value"].rstrip(".").lower() for entry in record.get("ResourceRecords", ())]
+    return [normalize_name(entry["Value"]) for entry in record.get("ResourceRecords", ())]

@@ -14,6 +14,8 @@ from etcd_resize.model.records import State
 
 DNS_TTL_SECONDS = 10
 """The TTL of every record."""
+NEGATIVE_TTL_SECONDS = 10
+"""How long resolvers may cache a missing name of the stack's own zone. Route 53's default is 15 minutes."""
 JVM_CACHE_SECONDS = 30
 """How long a JVM caches an address by default, whatever the TTL of the record is."""
 CLIENT_CACHE_SECONDS = JVM_CACHE_SECONDS + DNS_TTL_SECONDS
@@ -22,7 +24,7 @@ PROPAGATION_SECONDS = 60.0
 """How long a change takes to reach all name servers, according to https://aws.amazon.com/route53/faqs/. This time
 applies if Route 53 cannot be asked for the status of the change."""
 PROPAGATION_TIMEOUT_SECONDS = 300.0
-"""How long the removal of a healthy member waits while Route 53 reports the withdrawal as pending."""
+"""How long an update waits while Route 53 reports a change as pending."""
 
 
 def build_dns_records(member: MemberNames, *, tls: bool) -> list[DnsRecord]:

@@ -25,6 +25,7 @@ from etcd_resize.model.membership import (
     is_tls,
 )
 from etcd_resize.model.plan import DisarmAlarm, JoinCommand, MoveLeader, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -156,7 +157,10 @@ def refuse_if_corrupt(view: ClusterView) -> Refuse | None:
         return None
     advice = "run etcd-resize repair, then replace this member"
     if any(label.endswith(UNKNOWN_MEMBER_LABEL) for label in corrupt_alarms):
-        advice = "etcdctl endpoint hashkv --cluster shows whose data differ. Remove that member, then disarm the alarm"
+        # With --cluster, etcdctl would also visit the cluster's name, and so count one member's hash several times.
+        endpoints = ",".join(url for voter in view.voters for url in voter.client_urls[:1])
+        command = f"ETCDCTL_ENDPOINTS={format_command(endpoints)} etcdctl endpoint hashkv"
+        advice = f"{command} shows whose data differ. Remove that member, then disarm the alarm"
     return Refuse(f"etcd has raised the alarm {', '.join(corrupt_alarms)}, and refuses all writes", advice)
 
 

@@ -134,6 +134,7 @@ def _add_dns_names_and_find_obstacle(
         # The membership is correct, so this failure must not roll back the update.
         logger.warning("cannot add the DNS names to the certificates: %s", reason)
         has_certificates = False
+    publisher.wait_for_moved_names(executor.deadline)
     if not domain:
         return "Set Domain to get DNS names"
     if not has_certificates:

@@ -1,4 +1,4 @@
-"""Test which hosted zones of the VPC stand in the way of a new stack."""
+"""Test which hosted zones of the VPC stand in the way of the stack's own zone."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.model.dns import MemberNames
+from etcd_resize.planning.dns import build_dns_records
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import preflight
 
@@ -35,3 +37,31 @@ def test_only_the_zone_of_the_failed_stack_is_ignored(
     assert [problem.text for problem in problems] == [
         "the VPC has a hosted zone etcd.internal already"
     ] * is_refused
+
+
+@pytest.mark.parametrize(
+    ("zone_name", "other_name", "expected"),
+    [
+        ("corp.", "", ""),
+        (
+            "corp.",
+            "ui.etcd.corp.",
+            "would hide ui.etcd.corp of the zone corp from the VPC: set another Domain",
+        ),
+        ("etcd.corp.", "", "has a hosted zone etcd.corp already: set HostedZoneId=Z1"),
+    ],
+)
+def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
+    monkeypatch: pytest.MonkeyPatch, zone_name: str, other_name: str, expected: str
+) -> None:
+    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
+    account = Mock()
+    account.client().list_hosted_zones_by_vpc.return_value = {
+        "HostedZoneSummaries": [{"Name": zone_name, "HostedZoneId": "Z1"}]
+    }
+    records = build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "blue", "10.0.0.1"), tls=True)
+    records += [{"Name": other_name, "Type": "A"}] if other_name else []
+    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
+    before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
+    problems = preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)
+    assert [expected in str(problem) for problem in problems] == [True] * bool(expected)

@@ -26,10 +26,33 @@ from etcd_resize_cli.deployment.risks import describe_discovery_risk, describe_r
         ("3", {"EtcdVersion": "distribution"}, ""),
     ],
 )
-def test_only_lost_redundancy_and_a_new_minor_version_are_risks(
+def test_lost_redundancy_and_a_new_minor_version_are_risks(
     size: str, requested: dict[str, str], risk: str
 ) -> None:
     stack = Stack("etcd", "", "", {"ClusterSize": size, "EtcdVersion": ""}, {"EtcdVersion": "3.6.17"})
+    assert [risk in text for text in describe_risks(stack, requested)] == [True] * bool(risk)
+
+
+IN_USERS_ZONE = {"Domain": "etcd.internal", "HostedZoneId": "Z1"}
+
+
+@pytest.mark.parametrize(
+    ("before", "requested", "risk"),
+    [
+        ({}, {"Domain": "other.internal"}, "old names in etcd.internal stop resolving"),
+        ({}, {"Domain": "off"}, "old names in etcd.internal stop resolving"),
+        (IN_USERS_ZONE, {"Domain": "other.internal", "HostedZoneId": ""}, "old names in etcd.internal"),
+        ({}, IN_USERS_ZONE, "etcd.internal will not resolve while"),
+        (IN_USERS_ZONE, {"HostedZoneId": ""}, "etcd.internal will not resolve while"),
+        (IN_USERS_ZONE, {"HostedZoneId": "Z2"}, ""),
+        ({}, {"Domain": "Etcd.Internal."}, ""),
+        ({"Domain": "off"}, IN_USERS_ZONE, ""),
+    ],
+)
+def test_ending_or_interrupting_the_names_is_a_risk(
+    before: dict[str, str], requested: dict[str, str], risk: str
+) -> None:
+    stack = Stack("etcd", "", "", {"Domain": "", "HostedZoneId": "", **before}, {})
     assert [risk in text for text in describe_risks(stack, requested)] == [True] * bool(risk)
 
 
@@ -80,3 +103,10 @@ def test_a_replacement_of_all_members_is_a_risk_unless_an_advertised_url_stays(
 ) -> None:
     descriptions = describe_discovery_risk(NAMED_STACK, requested, state)
     assert [warning in text for text in descriptions] == [True] * bool(warning)
+
+
+@pytest.mark.parametrize(("host", "is_risk"), [("10.0.0.1", True), ("etcd.internal", False)])
+def test_an_advertised_name_that_does_not_resolve_is_no_protection(host: str, *, is_risk: bool) -> None:
+    stack = Stack("etcd", "", "", NAMED_STACK.parameters, {"ClientEndpoints": f"https://{host}:2379"})
+    descriptions = describe_discovery_risk(stack, {}, build_state("etcd.internal"))
+    assert ["like Vault" in text for text in descriptions] == [True] * is_risk

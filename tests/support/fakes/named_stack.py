@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from unittest.mock import patch
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
@@ -33,6 +33,8 @@ class NamedStack(FakeStack):
 
     def __post_init__(self) -> None:
         self.settings.setdefault("Domain", DOMAIN)
+        stack = self.stacks.stack
+        self.stacks.stack = replace(stack, parameters={**stack.parameters, "VpcId": "vpc-1"})
         super().__post_init__()
 
     def can_resolve(self, name: str) -> bool:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors
-from etcd_resize.model.dns import DnsRecord, DnsRecordKey, get_record_key, get_record_values
+from etcd_resize.model.dns import DnsRecord, DnsRecordKey, ZoneSummary, get_record_key, get_record_values
 from etcd_resize.model.plan import Clock
 
 OWN_ZONE_ID = "Z1"
@@ -27,11 +28,15 @@ class FakeHostedZone:
     """The name of the zone. Route 53 refuses a record outside it."""
     is_associated: bool = True
     """Whether the zone is private and associated with the stack's VPC."""
+    is_forwarded: bool = False
+    """Whether a resolver rule leads the VPC to the zone."""
+    negative_ttl_seconds: float = math.inf
     allows_get_change: bool = True
     versions: list[tuple[float, dict[DnsRecordKey, DnsRecord]]] = field(default_factory=list)
     """The records after each change, with the time of that change."""
     missed_names: list[str] = field(default_factory=list)
     """The names that were looked up while the name server had no address for them."""
+    _misses_expire_at: dict[str, float] = field(default_factory=dict)
 
     @property
     def records(self) -> dict[DnsRecordKey, DnsRecord]:
@@ -41,6 +46,10 @@ class FakeHostedZone:
     def contains(self, name: str) -> bool:
         """Return whether a DNS name is the zone's name, or lies below it."""
         return f".{name.rstrip('.')}".endswith(f".{self.name}")
+
+    def read_name(self) -> str:
+        _raise_aws_error(self.error_code)
+        return self.name
 
     def list_records(self, _domain: str) -> list[DnsRecord]:
         _raise_aws_error(self.error_code)
@@ -73,7 +82,8 @@ class FakeHostedZone:
         served = sum(at + self.pending_seconds <= self.clock.monotonic() for at, _ in self.versions)
         if not (served and self.list_addresses(name, served - 1)):
             self.missed_names.append(name)
-        return name not in self.missed_names
+            self._misses_expire_at[name] = self.clock.monotonic() + self.negative_ttl_seconds
+        return self.clock.monotonic() >= self._misses_expire_at.get(name, -math.inf)
 
 
 @dataclass
@@ -83,6 +93,8 @@ class FakeRoute53:
     clock: Clock
     zones: dict[str, FakeHostedZone] = field(default_factory=dict)
     """The zones that exist, by ID."""
+    allows_listing: bool = True
+    """Whether the function may list the VPC's zones. The permissions boundary of release 0.10 denies that."""
 
     def create_zone(self, zone_id: str, name: str, *, is_associated: bool = True) -> FakeHostedZone:
         """Create an empty zone, and return it."""
@@ -93,9 +105,17 @@ class FakeRoute53:
         """Return the zone with this ID. If it does not exist, every call fails with ``NoSuchHostedZone``."""
         return self.zones.get(zone_id) or FakeHostedZone(self.clock, error_code="NoSuchHostedZone")
 
+    def list_vpc_zones(self, _vpc: str, _region: str) -> list[ZoneSummary]:
+        _raise_aws_error("" if self.allows_listing else "AccessDenied")
+        return [ZoneSummary(zone_id, zone.name) for zone_id, zone in self.zones.items() if zone.is_associated]
+
     def can_resolve(self, name: str) -> bool:
         """Look a name up in the most specific of the VPC's zones. The VPC's resolver asks no other zone."""
-        zones = [zone for zone in self.zones.values() if zone.is_associated and zone.contains(name)]
+        zones = [
+            zone
+            for zone in self.zones.values()
+            if (zone.is_associated or zone.is_forwarded) and zone.contains(name)
+        ]
         return bool(zones) and max(zones, key=lambda zone: len(zone.name)).can_resolve(name)
 
 

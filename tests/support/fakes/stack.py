@@ -170,6 +170,7 @@ class FakeStack(FakeCloudFormation):
             download=self.download,
             open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
             open_hosted_zone=self.route53.open_zone,  # type: ignore[arg-type]
+            list_vpc_zones=self.route53.list_vpc_zones,
             run_in_background=run_immediately,
         )
 

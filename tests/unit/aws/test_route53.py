@@ -81,6 +81,21 @@ def test_deletion_succeeds_if_the_zone_is_gone(zone: HostedZone, route53: Stubbe
     delete_member_records(zone, [MEMBER], tls=True)
 
 
+@pytest.mark.parametrize("ttl", [900, 10, 5])
+def test_negative_ttl_is_lowered_in_a_change_of_its_own_and_never_raised(
+    zone: HostedZone, route53: Stubber, ttl: int
+) -> None:
+    value = "ns-1536.awsdns-00.co.uk. awsdns-hostmaster.amazon.com. 1 7200 900 1209600 86400"
+    soa = {"Name": f"{DOMAIN}.", "Type": "SOA", "TTL": ttl, "ResourceRecords": [{"Value": value}]}
+    expect_listing(route53, [RECORDS[1], soa], "more")
+    if ttl > 10:
+        batch = {"Changes": [{"Action": "UPSERT", "ResourceRecordSet": {**soa, "TTL": 10}}]}
+        route53.add_response(
+            "change_resource_record_sets", PENDING_CHANGE, {"HostedZoneId": "Z1", "ChangeBatch": batch}
+        )
+    zone.limit_negative_ttl(10)
+
+
 def test_pending_change_is_not_in_sync(zone: HostedZone, route53: Stubber) -> None:
     route53.add_response("change_resource_record_sets", PENDING_CHANGE)
     route53.add_response("get_change", PENDING_CHANGE)

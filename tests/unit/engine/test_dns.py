@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_properties
 from etcd_resize.errors import InvalidRequest, Unfinished, Unreached
-from etcd_resize.planning.dns import CLIENT_CACHE_SECONDS, PROPAGATION_SECONDS
+from etcd_resize.planning.dns import CLIENT_CACHE_SECONDS, NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_address
 from tests.support.fakes.named_stack import DOMAIN, NamedStack
@@ -255,6 +255,69 @@ def test_new_domain_is_published_before_it_is_looked_up() -> None:
     world.resize(3, Domain="other.internal")
     assert world.zone.list_addresses("other.internal") == world.zone.list_addresses(DOMAIN) == world.addresses
     assert (world.zone.missed_names, world.response["Warnings"]) == ([], "none")
+
+
+MOVES = {"domain": {"Domain": "other.internal"}, "zone": {"HostedZoneId": "Z2"}}
+
+
+@pytest.mark.parametrize("size", [3, 5], ids=["same members", "growth"])
+@pytest.mark.parametrize("changes", MOVES.values(), ids=MOVES)
+def test_move_ends_only_when_route_53_serves_the_new_names(size: int, changes: dict[str, str]) -> None:
+    world, _ = create_stack()
+    zone = world.route53.create_zone("Z2", DOMAIN) if "HostedZoneId" in changes else world.zone
+    world.resize(size, **changes)
+    assert zone.is_in_sync("-1")
+    assert (zone.missed_names, world.response["Warnings"]) == ([], "none")
+
+
+def test_move_waits_even_if_a_certificate_lacks_the_new_names() -> None:
+    world = NamedStack(settings={"Tls": "on"})
+    world.resize(1)
+    for machine in world.machines.values():
+        machine.certificate = ""  # The instance does not answer.
+    world.resize(1, Domain="other.internal")
+    assert "Not all members have their DNS names" in world.response["Warnings"]
+    assert world.zone.is_in_sync("-1")
+
+
+def test_second_attempt_of_a_move_waits_too() -> None:
+    world, _ = create_stack()
+    world.send_settings_event(Domain="other.internal")
+    world.send_cluster_event(world.member_entries, "update", budget=5)
+    assert not world.zone.is_in_sync("-1")
+    assert world.send_cluster_event(world.member_entries, "update")["Warnings"] == "none"
+    assert world.zone.is_in_sync("-1")
+
+
+def test_move_that_stays_pending_warns_after_five_minutes_and_looks_nothing_up() -> None:
+    world, _ = create_stack()
+    world.zone.pending_seconds = 10_000
+    world.resize(3, Domain="other.internal")
+    assert 299 <= world.clock.monotonic() - world.zone.versions[-1][0] <= 301
+    assert world.response["Warnings"].startswith("Route 53 may not serve the new DNS names yet")
+    assert world.zone.missed_names == []
+
+
+def test_rollback_of_a_move_and_later_updates_do_not_wait() -> None:
+    world, _ = create_stack()
+    settings = dict(world.settings)
+    world.resize(3, Domain="other.internal")
+    world.delete_names(world.member_entries)
+    started_at = world.clock.monotonic()
+    world.send_cluster_event(world.member_entries)
+    world.roll_back_settings(settings)
+    world.roll_back_cluster(world.member_entries)
+    assert world.clock.monotonic() - started_at < world.zone.pending_seconds
+    assert world.response["Warnings"] == "none"
+
+
+def test_misses_that_clients_have_caused_in_the_new_zone_do_not_turn_names_into_addresses() -> None:
+    world, _ = create_stack(1)
+    zone = world.route53.create_zone("Z2", DOMAIN)
+    zone.negative_ttl_seconds = NEGATIVE_TTL_SECONDS
+    world.clock.ticks.append(lambda: [*map(zone.can_resolve, (DOMAIN, f"etcd-1.{DOMAIN}"))])
+    world.resize(1, HostedZoneId="Z2")
+    assert (world.response["Endpoints"], world.response["Warnings"]) == (f"http://{DOMAIN}:2379", "none")
 
 
 def test_cached_miss_of_the_clusters_name_does_not_turn_names_into_addresses() -> None:

@@ -220,6 +220,44 @@ def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
 
 
+ZONE_EVENTS = {
+    "created": (
+        {"RequestType": "Create", "ResourceProperties": {"HostedZoneId": "Z1", "Owner": "stack"}},
+        ["Z1"],
+    ),
+    "updated": (
+        {"RequestType": "Update", "ResourceProperties": {"HostedZoneId": "Z1", "Owner": "stack"}},
+        ["Z1"],
+    ),
+    "user's zone": ({"RequestType": "Create", "ResourceProperties": {"HostedZoneId": "Z1"}}, []),
+    "daily": ({"awake": True, "zone": "Z1"}, ["Z1"]),
+    "daily without a zone": ({"awake": True}, []),
+}
+
+
+@pytest.mark.parametrize(("event", "expected_zones"), ZONE_EVENTS.values(), ids=ZONE_EVENTS)
+def test_negative_ttl_is_limited_only_in_the_stacks_own_zone_and_a_denial_is_only_logged(
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    event: dict[str, Any],
+    expected_zones: list[str],
+) -> None:
+    calls: list[tuple[str, int]] = []
+
+    def deny(zone: network.HostedZone, seconds: int) -> None:
+        calls.append((zone._id, seconds))
+        raise Refused("AccessDenied", remedy="")
+
+    monkeypatch.setattr(network.HostedZone, "limit_negative_ttl", deny)
+    monkeypatch.setattr(network, "NEGATIVE_TTL_TIMEOUT_SECONDS", 0.0)
+    if "awake" in event:
+        network.handler(event, context=None)
+    else:
+        assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
+    assert calls == [(zone, 10) for zone in expected_zones]
+    assert ("AccessDenied" in caplog.text) == bool(expected_zones)
+
+
 def test_domain_used_only_by_another_cluster_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

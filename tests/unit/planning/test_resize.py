@@ -251,7 +251,10 @@ def test_join_waits_for_unhealthy_members_until_timeout(view: ClusterView, reaso
     ("label", "what_to_do"),
     [
         ("m1 (1)", "run etcd-resize repair, then replace this member"),
-        (UNKNOWN_MEMBER_LABEL, "etcdctl endpoint hashkv --cluster shows whose data differ"),
+        (
+            UNKNOWN_MEMBER_LABEL,
+            "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379,http://10.0.0.2:2379 etcdctl endpoint hashkv shows",
+        ),
     ],
 )
 def test_corrupt_alarm_refuses_join_and_removal_immediately(label: str, what_to_do: str) -> None:

@@ -43,6 +43,7 @@ from etcd_resize.resources.settings.etcd_source import (
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 from etcd_resize.resources.settings.preflight import check_running_cluster
 from etcd_resize.resources.settings.user_data import check_user_data_has_no_new_problems
+from etcd_resize.resources.settings.zone_move import check_zone_move
 
 logger = logging.getLogger(__name__)
 
@@ -126,6 +127,7 @@ def validate_and_prepare_settings(
     check_version_has_options(settings.etcd_options, spec.version)
     check_user_data_has_no_new_problems(stack, spec, version)
     services.proxy.check_urls_reachable(mirror_etcd_and_iter_download_urls(services, settings, spec, image))
+    warnings.append(check_zone_move(stack, state))
     if settings.restore_from and not state.cluster_id:
         restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
         record = replace(

@@ -1,0 +1,94 @@
+"""Decide whether the VPC would still resolve the cluster's names after they have moved to a zone of the user.
+
+A VPC asks only the most specific of its private zones that contains a name. It can also use a zone that it is not
+associated with, through a resolver rule, a Route 53 profile or the public DNS. See
+https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html. This module does no
+I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, get_record_key
+from etcd_resize.planning.dns import build_dns_records
+
+UNUSED_ZONE_REMEDY = "associate that zone with the VPC, or set HostedZoneId to the ID of the private zone"
+
+
+@dataclass(frozen=True)
+class ZoneMove:
+    """A change of ``HostedZoneId`` that keeps ``Domain``, and the zones that decide whether it can work."""
+
+    domain: str
+    target: ZoneSummary
+    vpc_zones: tuple[ZoneSummary, ...]
+    """The private zones that are associated with the VPC before the update."""
+    own_zone_id: str = ""
+    """The zone that the stack has created and will try to delete, or empty if the names are in a zone of the user."""
+    foreign_names: tuple[str, ...] = ()
+    """The names in that zone whose records the stack does not delete. They keep the zone from being deleted."""
+
+    @property
+    def answering_zone(self) -> ZoneSummary | None:
+        """Return the most specific zone that contains the domain and is associated with the VPC after the update."""
+        zones = (
+            zone
+            for zone in self.vpc_zones
+            if zone.contains(self.domain) and (zone.id != self.own_zone_id or self.foreign_names)
+        )
+        return max(zones, key=lambda zone: len(zone.name), default=None)
+
+
+def find_competing_zone_problem(move: ZoneMove) -> Problem | None:
+    """Return a problem if the VPC would ask another of its zones, which is at least as specific as the target."""
+    answering, target = move.answering_zone, move.target
+    if not answering or answering.id == target.id or len(answering.name) < len(target.name):
+        return None
+    if answering.name == target.name:
+        text = f"the VPC uses its private zone {answering}, and not the zone {target.id} of the same name"
+        return Problem(
+            "refused", text, f"set HostedZoneId={answering.id}, or associate {target.id} with the VPC instead"
+        )
+    text = f"the VPC's zone {answering} would hide {move.domain} in the zone {target}"
+    if answering.id == move.own_zone_id:
+        return Problem(
+            "refused",
+            f"{text}, because the record {move.foreign_names[0]} keeps the stack from deleting it",
+            "delete that record, or set another Domain",
+        )
+    return Problem("refused", text, f"set HostedZoneId={answering.id}, or set another Domain")
+
+
+def build_unused_zone_problem(move: ZoneMove) -> Problem:
+    """Describe a target zone that is not associated with the VPC, and whose probe record did not resolve there."""
+    text = f"the VPC is not associated with the zone {move.target}, and did not resolve a new record in it"
+    return Problem("refused", text, UNUSED_ZONE_REMEDY)
+
+
+def choose_probe_name(move: ZoneMove, label: str) -> str | None:
+    """Return a name that resolves now if the cluster's names will resolve after the update, or None if there is none.
+
+    The stack's own zone hides all names in the domain until it is deleted, so the name then lies beside the domain.
+    """
+    name = f"{label}.{move.domain.partition('.')[2] if move.own_zone_id else move.domain}"
+    return name if move.target.contains(name) else None
+
+
+def list_foreign_names(
+    records: Iterable[DnsRecord], members: Iterable[MemberNames], *, tls: bool
+) -> list[str]:
+    """Return the names of the records that belong neither to one of the members, nor to the zone of their domain."""
+    own_keys = {
+        key
+        for member in members
+        for marker in ("blue", "green")
+        for key in (
+            *map(get_record_key, build_dns_records(replace(member, marker=marker), tls=tls)),
+            (member.domain, "NS", ""),
+            (member.domain, "SOA", ""),
+        )
+    }
+    return [key[0] for key in map(get_record_key, records) if key not in own_keys]

@@ -1,0 +1,136 @@
+"""Check a change of ``HostedZoneId`` that keeps ``Domain``, before anything is created and before the old names go.
+
+A lookup of the cluster's names proves nothing at this point, because the old zone still answers it.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from secrets import token_hex
+
+from etcd_resize.aws import call_with_retries, get_error_code
+from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
+from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
+from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, normalize_name
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Wait
+from etcd_resize.model.records import State
+from etcd_resize.planning import zone_move
+from etcd_resize.planning.dns import DNS_TTL_SECONDS, PROPAGATION_TIMEOUT_SECONDS
+from etcd_resize.planning.zone_move import ZoneMove
+from etcd_resize.resources.settings.permissions import retry_until_permitted
+
+PROBE_LABEL_PREFIX = "etcd-resize-probe-"
+PROBE_LOOKUPS, PROBE_INTERVAL_SECONDS = 3, 2.0
+"""How often the probe record must be missed, because a lookup can get lost, and the pause between two calls."""
+
+logger = logging.getLogger(__name__)
+
+
+def check_zone_move(stack: Stack, state: State) -> str:
+    """Raise Refused if the update moves the names to a zone of the user in which the VPC would not find them.
+
+    Return a warning if that is uncertain, and otherwise an empty string. A move out of a deleted zone is never refused,
+    because it loses no names. A new zone of the stack needs no check, because it is the VPC's most specific one.
+    """
+    record, domain = stack.stored_settings, stack.settings.domain
+    before, target_id = dict(record.previous_properties), dict(record.properties).get("HostedZoneId", "")
+    keeps_domain = domain and normalize_name(before.get("Domain", "")) == domain
+    if not (state.members and keeps_domain) or target_id in {"", before.get("HostedZoneId")}:
+        return ""
+    try:
+        move, has_old_zone = retry_until_permitted(
+            stack.services, lambda: _observe_move(stack, state, before.get("HostedZoneId", ""), target_id)
+        )
+        # Route 53 itself refuses a domain outside the zone, when the names are published.
+        if move.answering_zone == move.target or not move.target.contains(domain):
+            return ""
+        problem = zone_move.find_competing_zone_problem(move)
+        if has_old_zone and not problem:
+            problem = _probe_target_zone(stack.services, move, min(state.addresses))
+    except (Refused, Retryable) as reason:
+        return (
+            f"it is unknown whether the VPC uses the zone {target_id} ({reason.problem.text}),"
+            f" so check that {domain} still resolves there"
+        )
+    if problem and has_old_zone:
+        raise Refused.from_problem(problem)
+    return str(
+        problem
+        or f"the VPC is not associated with the zone {move.target}, so {domain} resolves only if a resolver rule,"
+        " a Route 53 profile or the public DNS leads to that zone"
+    )
+
+
+def _observe_move(stack: Stack, state: State, previous_id: str, target_id: str) -> tuple[ZoneMove, bool]:
+    """Describe the move, and return whether the old zone still exists. Raise Refused if AWS does not answer.
+
+    ``previous_id`` is the previous value of ``HostedZoneId``, which is empty for the stack's own zone.
+    """
+    services, stack_id, domain = stack.services, stack.stored_settings.stack_id, stack.settings.domain
+    if not (vpc := services.stacks.describe(stack_id).parameters.get("VpcId")):
+        raise Refused("the stack has no parameter VpcId", remedy="")
+    vpc_zones = tuple(services.list_vpc_zones(vpc, stack_id.split(":")[3]))
+    move = ZoneMove(
+        domain, ZoneSummary(target_id, services.open_hosted_zone(target_id).read_name()), vpc_zones
+    )
+    # The stored state does not name the zone of members from release 0.4 or earlier.
+    old_ids = [
+        previous_id,
+        *(member.zone for member in state.dns_names),
+        *(zone.id for zone in vpc_zones if zone.name == domain),
+    ]
+    old_id = next(filter(None, old_ids), "")
+    records = _list_records_if_zone_exists(services.open_hosted_zone(old_id), domain) if old_id else None
+    if records is None or previous_id or old_id == target_id:
+        return move, records is not None
+    members = [MemberNames(old_id, domain, managed.name, "", "") for managed in state.members]
+    foreign_names = zone_move.list_foreign_names(
+        records, [*members, *state.dns_names], tls=stack.settings.tls_settings is not None
+    )
+    return replace(move, own_zone_id=old_id, foreign_names=tuple(foreign_names)), True
+
+
+def _list_records_if_zone_exists(zone: HostedZone, domain: str) -> list[DnsRecord] | None:
+    try:
+        return zone.list_records(domain)
+    except Refused as error:
+        if get_error_code(error) == ZONE_NOT_FOUND_CODE:
+            return None
+        raise
+
+
+def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Problem | None:
+    """Write a temporary record into the target zone, and return a problem if the VPC certainly does not resolve it.
+
+    Its name is new each time, because resolvers cache a miss. Raises Refused or Retryable if a call fails.
+    """
+    if not (name := zone_move.choose_probe_name(move, PROBE_LABEL_PREFIX + token_hex(4))):
+        return None
+    logger.info("%scheck the zone: %s", PLAN_LOG_PREFIX, Wait("probe", f"Route 53 is publishing {name}"))
+    zone, clock = services.open_hosted_zone(move.target.id), services.clock
+    record = {"Name": name, "Type": "A", "TTL": DNS_TTL_SECONDS, "ResourceRecords": [{"Value": address}]}
+    change_id = retry_until_permitted(services, lambda: zone.change_records([record]), Refused)
+
+    def check_in_sync() -> None:
+        if not zone.is_in_sync(change_id):
+            raise Retryable(f"Route 53 has not published {name} yet", RETRY_LATER_REMEDY)
+
+    try:
+        call_with_retries(
+            check_in_sync, (Retryable,), PROPAGATION_TIMEOUT_SECONDS, PROBE_INTERVAL_SECONDS, clock
+        )
+        for _ in range(PROBE_LOOKUPS):
+            # If the old names are missed, too, the miss of the probe says nothing about the zone.
+            if services.proxy.can_resolve(name) or not services.proxy.can_resolve(move.domain):
+                return None
+            clock.sleep(PROBE_INTERVAL_SECONDS)
+        return zone_move.build_unused_zone_problem(move)
+    finally:
+        try:
+            retry_until_permitted(services, lambda: zone.change_records(deletions=[record]), Refused)
+        except Refused as reason:
+            logger.warning("the record %s is left in the zone %s: %s", name, move.target, reason)

@@ -1,0 +1,141 @@
+"""Test the check of an update that changes ``HostedZoneId`` and keeps ``Domain``."""
+
+from __future__ import annotations
+
+import re
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.errors import Unreached
+from tests.support.fakes.named_stack import NamedStack
+from tests.support.fakes.route53 import OWN_ZONE_ID
+
+PARENT, DOMAIN = "corp.internal", "etcd.corp.internal"
+UNUSED_ZONE_ADVICE = "associate that zone with the VPC, or set HostedZoneId to the ID of the private zone"
+
+
+def create_stack(users_zone: str = "") -> NamedStack:
+    """Return a stack whose names are in its own zone, or in the zone ``ZOLD`` if that gets a name."""
+    world = NamedStack(settings={"Domain": DOMAIN, "HostedZoneId": "ZOLD" if users_zone else ""})
+    world.zone.name = DOMAIN
+    if users_zone:
+        del world.route53.zones[OWN_ZONE_ID]
+        world.route53.create_zone("ZOLD", users_zone)
+    world.resize(1)
+    return world
+
+
+def assert_move_is_refused(world: NamedStack) -> str:
+    """Assert that a move to ``ZNEW`` rolls back before a member changes, leaves no record, and return the reason."""
+    first_event = len(world.event_summaries)
+    deployment = world.deploy(3, HostedZoneId="ZNEW")
+    assert deployment.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert {*world.event_summaries[first_event:]} == {"Update Settings"}
+    assert world.route53.zones["ZNEW"].records == {}
+    assert world.can_resolve(DOMAIN)
+    return deployment.reason
+
+
+def move_and_get_warnings(world: NamedStack) -> str:
+    """Move the names to ``ZNEW``, assert that this zone has only the member's records, and return the warnings."""
+    world.resize(1, HostedZoneId="ZNEW")
+    assert len(world.route53.zones["ZNEW"].records) == 4
+    return world.response["Warnings"]
+
+
+def test_move_out_of_the_stacks_zone_into_a_zone_of_the_vpc_needs_no_warning() -> None:
+    world = create_stack()
+    world.route53.create_zone("ZNEW", PARENT)
+    world.route53.create_zone("ZROOT", "internal")
+    world.route53.create_zone("ZSIMILAR", "d.corp.internal")
+    assert move_and_get_warnings(world) == "none"
+
+
+@pytest.mark.parametrize("users_zone", ["", PARENT], ids=["from own zone", "from the twin"])
+def test_twin_of_a_private_zone_is_refused(users_zone: str) -> None:
+    world = create_stack(users_zone)
+    if not users_zone:
+        world.route53.create_zone("ZOLD", PARENT)
+    world.route53.create_zone("ZNEW", PARENT, is_associated=False)
+    reason = assert_move_is_refused(world)
+    assert reason.endswith("set HostedZoneId=ZOLD, or associate ZNEW with the VPC instead")
+    assert "Domain" not in reason
+
+
+@pytest.mark.parametrize("users_zone", ["", "internal"], ids=["from own zone", "from a less specific zone"])
+def test_zone_whose_probe_does_not_resolve_is_refused_until_it_is_associated(users_zone: str) -> None:
+    world = create_stack(users_zone)
+    zone = world.route53.create_zone("ZNEW", PARENT, is_associated=False)
+    assert assert_move_is_refused(world).endswith(UNUSED_ZONE_ADVICE)
+    zone.is_associated = True
+    assert move_and_get_warnings(world) == "none"
+
+
+@pytest.mark.parametrize("users_zone", ["", PARENT], ids=["another zone", "the old zone"])
+def test_more_specific_zone_that_stays_is_refused(users_zone: str) -> None:
+    world = create_stack(users_zone)
+    if not users_zone:
+        world.route53.create_zone("ZOLD", PARENT)
+    world.route53.create_zone("ZNEW", "internal")
+    assert re.search(
+        rf"zone {PARENT} \(ZOLD\) would hide .* or set another Domain", assert_move_is_refused(world)
+    )
+
+
+def test_own_zone_stays_and_hides_the_names_until_a_foreign_record_is_deleted() -> None:
+    world, record = create_stack(), {"Name": f"ui.{DOMAIN}", "Type": "CNAME"}
+    world.route53.create_zone("ZNEW", PARENT)
+    world.zone.change_records([record, *({"Name": f"{DOMAIN}.", "Type": kind} for kind in ("NS", "SOA"))])
+    assert f"the record ui.{DOMAIN} keeps the stack from deleting it" in assert_move_is_refused(world)
+    world.zone.change_records(deletions=[record])
+    assert move_and_get_warnings(world) == "none"
+
+
+@pytest.mark.parametrize("users_zone", ["", "internal"], ids=["from own zone", "from a less specific zone"])
+def test_zone_behind_a_resolver_rule_is_accepted(users_zone: str) -> None:
+    world = create_stack(users_zone)
+    zone = world.route53.create_zone("ZNEW", PARENT, is_associated=False)
+    zone.is_forwarded = True
+    assert "resolves only if a resolver rule" in move_and_get_warnings(world)
+    assert zone.missed_names == []
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    ["listing denied", "proxy fails", "no name resolves", "probe stays pending", "no room for a probe"],
+)
+def test_uncertain_answer_only_warns(obstacle: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack()
+    name = DOMAIN if obstacle == "no room for a probe" else PARENT
+    zone = world.route53.create_zone("ZNEW", name, is_associated=False)
+    world.route53.allows_listing = obstacle != "listing denied"
+    world.resolves_domain = obstacle != "no name resolves"
+    if obstacle == "probe stays pending":
+        zone.pending_seconds = 10_000
+    if obstacle == "proxy fails":
+        failure = Mock(side_effect=Unreached("throttled"))
+        monkeypatch.setattr("etcd_resize.etcd.proxy_client.ProxyClient.can_resolve", failure)
+    assert "ZNEW" in move_and_get_warnings(world)
+
+
+@pytest.mark.parametrize("users_zone", ["", "internal"], ids=["own zone", "user's zone"])
+def test_move_out_of_a_deleted_zone_only_warns(users_zone: str) -> None:
+    world = create_stack(users_zone)
+    world.route53.zones.clear()
+    world.route53.create_zone("ZTWIN", PARENT)
+    world.route53.create_zone("ZNEW", PARENT, is_associated=False)
+    assert "set HostedZoneId=ZTWIN" in move_and_get_warnings(world)
+
+
+def test_creation_rollback_and_later_updates_are_not_refused() -> None:
+    world = NamedStack(settings={"Domain": DOMAIN, "HostedZoneId": "ZOLD"})
+    world.route53.create_zone("ZOLD", PARENT, is_associated=False)
+    world.route53.create_zone("ZNEW", PARENT).negative_ttl_seconds = 0
+    world.resize(1)
+    world.resize(1, StabilizationSeconds="6")
+    settings = dict(world.settings)
+    assert move_and_get_warnings(world) == "none"
+    world.roll_back_settings(settings)
+    world.roll_back_cluster(world.member_entries)
+    assert world.stack().state.dns_names[0].zone == "ZOLD"
