@@ -246,6 +246,36 @@ def test_names_follow_the_voters_while_route_53_is_slow(
         assert notice > CLIENT_CACHE_SECONDS - DNS_TTL_SECONDS - 2
 
 
+@pytest.mark.long
+def test_names_move_only_to_a_zone_that_the_vpc_uses(
+    playground: Playground, new_world: Callable[[Playground, str], World]
+) -> None:
+    world, route53, domain = new_world(playground, "moved"), playground.client("route53"), "etcd.moved.test"
+
+    def create_zone(name: str, reference: str, **options: object) -> str:
+        created = route53.create_hosted_zone(Name=name, CallerReference=f"moved-{reference}", **options)
+        return str(created["HostedZone"]["Id"].rpartition("/")[2])
+
+    def list_ttls(zone: str) -> dict[str, int]:
+        records = route53.list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
+        return {record["Type"]: record["TTL"] for record in records if record["Type"] != "NS"}
+
+    world.resize(1, Domain=domain)
+    assert list_ttls(playground.get_outputs("moved")["HostedZoneId"])["SOA"] == 10
+    public = create_zone("moved.test", "public")
+    assert "did not resolve a new record in it" in world.deploy(1, HostedZoneId=public).reason
+    private = create_zone("moved.test", "private", VPC={"VPCRegion": "us-east-1", "VPCId": playground.vpc_id})
+    assert f"set HostedZoneId={private}" in world.deploy(1, HostedZoneId=public).reason
+    assert list_ttls(public) == {"SOA": 900}
+    for zone, negative_ttl in ((private, 900), ("", 10)):
+        world.resize(1, HostedZoneId=zone)
+        outputs = playground.get_outputs("moved")
+        assert (outputs["Warnings"], list_ttls(outputs["HostedZoneId"])["SOA"]) == ("none", negative_ttl)
+        assert resolve_records(playground, domain) == [world.get_machine(1).address]
+    for zone in (public, private):
+        route53.delete_hosted_zone(Id=zone)  # Route 53 refuses this while any record remains.
+
+
 @contextmanager
 def deny_action(world: World, action: str, *roles: str) -> Iterator[None]:
     """Deny an action to some of the stack's functions during the block."""

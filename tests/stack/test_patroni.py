@@ -17,6 +17,7 @@ import yaml
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.patroni.patroni_operator import read_steps
 from tests.support.patroni.patroni_pair import PatroniPair
@@ -167,6 +168,34 @@ def test_patroni_that_asks_etcd_for_its_members_keeps_its_primary(stack: Patroni
         for primary in primaries:
             primary.wait_for_renewal()
             primary.assert_still_writing()
+
+
+@pytest.mark.long
+def test_primary_is_not_demoted_if_the_domain_changes_in_the_documented_order(stack: PatroniStack) -> None:
+    pause, deploy, resume, replace_all = read_command_blocks("docs/guides/networks.md")["Change the domain"]
+    stack.create(3, StabilizationSeconds="5")  # Use the default.
+    primaries = [
+        stack.create_node(Primary, "a", version.replace(".", "-"), version)
+        for version in tools.TESTED_PATRONI_VERSIONS
+    ]
+
+    def move_and_resume(primary: Primary) -> None:
+        section = primary.settings.etcd.replace("etcd.internal", "other.internal")
+        primary.write_configuration(replace(primary.settings, etcd=section))
+        primary.restart()
+        primary.wait_for_listing("Leader")
+        primary.run_commands(resume)
+
+    run_for_each(Primary.start, primaries)
+    run_for_each(lambda primary: primary.run_commands(pause), primaries)
+    output = " ".join(stack.desk.deploy(deploy).split())
+    assert "Warning: The old names in etcd.internal stop resolving" in output
+    assert "first give all clients the new ClientEndpoints" in output
+    run_for_each(move_and_resume, primaries)
+    stack.desk.deploy(replace_all)
+    run_for_each(Primary.wait_for_renewal, primaries)
+    for primary in primaries:
+        primary.assert_still_writing()
 
 
 @pytest.mark.long
