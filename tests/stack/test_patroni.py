@@ -17,7 +17,7 @@ import yaml
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.patroni.patroni_operator import read_steps
 from tests.support.patroni.patroni_pair import PatroniPair
@@ -173,6 +173,8 @@ def test_patroni_that_asks_etcd_for_its_members_keeps_its_primary(stack: Patroni
 @pytest.mark.long
 def test_primary_is_not_demoted_if_the_domain_changes_in_the_documented_order(stack: PatroniStack) -> None:
     pause, deploy, resume, replace_all = read_command_blocks("docs/guides/networks.md")["Change the domain"]
+    (check_health,) = read_commands_inline("docs/guides/networks.md", "etcdctl")
+    connect = 'eval "$(etcd-resize connect)"'
     stack.create(3, StabilizationSeconds="5")  # Use the default.
     primaries = [
         stack.create_node(Primary, "a", version.replace(".", "-"), version)
@@ -192,7 +194,9 @@ def test_primary_is_not_demoted_if_the_domain_changes_in_the_documented_order(st
     assert "Warning: The old names in etcd.internal stop resolving" in output
     assert "first give all clients the new ClientEndpoints" in output
     run_for_each(move_and_resume, primaries)
+    stack.desk.run_commands([connect, f"! {check_health}"])
     stack.desk.deploy(replace_all)
+    stack.desk.run_commands([connect, check_health])
     run_for_each(Primary.wait_for_renewal, primaries)
     for primary in primaries:
         primary.assert_still_writing()
