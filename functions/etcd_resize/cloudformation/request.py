@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import hashlib
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
@@ -179,6 +180,8 @@ class Request:
     raw_properties: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
     """The unparsed properties, without the newer ones that have their default values. Those of a Delete may come from
     an older release."""
+    previous_members: tuple[DesiredMember, ...] = ()
+    """The members in the ``OldResourceProperties`` of an Update. The cleanup terminates those that are not desired."""
 
     @property
     def physical_id(self) -> str:
@@ -222,6 +225,16 @@ class Request:
         deployment.
         """
         return hashlib.sha256(self.response_url.encode()).hexdigest()[:16]
+
+    @property
+    def goal(self) -> str:
+        """Return what the event asks for, in a short form that is the same for the events of a repeated update."""
+        return self.deletion_goal if self.action == "Delete" else hash_properties(self.raw_properties)
+
+    @property
+    def deletion_goal(self) -> str:
+        """Return the goal of a Delete from the event's stack."""
+        return f"delete {self.stack_id}"
 
     @property
     def previous_identity(self) -> Identity | None:
@@ -621,7 +634,21 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         response_url=event["ResponseURL"],
         properties=None if action == "Delete" else parse_properties(resource_type, raw),
         raw_properties=omit_default_properties(raw) if isinstance(raw, Mapping) else (),
+        previous_members=_parse_previous_members(event.get("OldResourceProperties")),
     )
+
+
+def _parse_previous_members(raw: object) -> tuple[DesiredMember, ...]:
+    """Return the members in these old properties. Those of an older release or a refused update may have none."""
+    try:
+        return validators.parse_members(raw.get("Members")) if isinstance(raw, Mapping) else ()
+    except ValueError:
+        return ()
+
+
+def hash_properties(properties: tuple[tuple[str, Any], ...]) -> str:
+    """Return the digest of a resource's properties. That of the settings is their attribute ``Digest``."""
+    return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]
 
 
 def omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:

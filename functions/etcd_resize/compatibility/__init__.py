@@ -72,6 +72,11 @@ Release 0.8 and earlier:
   needs that update before it can save the members' data.
 - ``engine.new_members`` completes stored settings that lack the name and the architecture of the image.
 
+Release 0.10 and earlier:
+
+- ``resources.settings.handler`` and ``resources.cluster`` keep the protection on in an update that turns it off and
+  adds members, because the rollback of this release would leave their instances to the cleanup.
+
 All releases:
 
 - ``model.records`` has a default for each field that an earlier release did not store, and ``@json_keys`` keeps the

@@ -66,7 +66,8 @@ def _promote_learner(gateway: Gateway, step: Promote) -> None:
     try:
         gateway.promote(step.member)
     except Retryable as error:
-        if step.obstacle is None:
+        # A lost response must keep its class, so that a rollback waits for a promotion that may still be running.
+        if step.obstacle is None or isinstance(error, Unanswered):
             raise
         raise Retryable(f"{error.problem.text}, and {step.obstacle.text}", step.obstacle.remedy) from error
 

@@ -1,4 +1,4 @@
-"""Decide whether an event of CloudFormation is a rollback, or has arrived after its update.
+"""Decide whether an event of CloudFormation is a rollback.
 
 The functions never refuse a rollback, but an event does not say that it is one. There are two sources of evidence:
 
@@ -16,14 +16,14 @@ from collections.abc import Sequence
 
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import Overtaken, Refused
+from etcd_resize.errors import Refused
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State, StoredSettings
 
 logger = logging.getLogger(__name__)
 
 
-def _fetch_stack_status(services: Services, request: Request) -> str | None:
+def fetch_stack_status(services: Services, request: Request) -> str | None:
     """Return the status of the event's stack, or None if CloudFormation does not answer."""
     try:
         return services.stacks.describe(request.stack_id).status
@@ -32,21 +32,13 @@ def _fetch_stack_status(services: Services, request: Request) -> str | None:
         return None
 
 
-def check_event_is_still_awaited(services: Services, request: Request) -> None:
-    """Raise Overtaken if the event is a Create or an Update, and its stack is certainly not creating or updating.
-
-    Lambda queues an event for up to an hour while the function is throttled. If the user cancels the update meanwhile,
-    the event can arrive after its rollback. The lock has never seen it, and would take it for the newest event.
-    """
-    status = None if request.action == "Delete" else _fetch_stack_status(services, request)
-    if status and (not status.endswith("_IN_PROGRESS") or status.endswith("_CLEANUP_IN_PROGRESS")):
-        raise Overtaken(f"this event has arrived after its update, and the stack is in {status}")
-
-
 def ask_whether_stack_rolls_back(services: Services, request: Request) -> bool | None:
-    """Return whether CloudFormation is rolling the event's stack back, or None if it does not answer."""
-    status = _fetch_stack_status(services, request)
-    return None if status is None else "ROLLBACK" in status
+    """Return whether CloudFormation is rolling the event's stack back, or None if it does not answer.
+
+    A completed rollback sends no event, so that status is an outdated one from before the current operation.
+    """
+    status = fetch_stack_status(services, request)
+    return None if status is None else "ROLLBACK" in status and not status.endswith("_COMPLETE")
 
 
 def is_rollback_request(
@@ -56,8 +48,16 @@ def is_rollback_request(
 
     If CloudFormation does not answer, that is assumed for a return to the settings before ``current_settings``.
     """
-    if (answer := ask_whether_stack_rolls_back(services, request)) is not None:
-        return answer
+    rolls_back = ask_whether_stack_rolls_back(services, request)
+    return is_rollback_of_settings(request, current_settings, rolls_back=rolls_back)
+
+
+def is_rollback_of_settings(
+    request: Request, current_settings: StoredSettings | None, *, rolls_back: bool | None
+) -> bool:
+    """Return CloudFormation's answer ``rolls_back``, or without one, whether the event restores the last settings."""
+    if rolls_back is not None:
+        return rolls_back
     return current_settings is not None and current_settings.previous_properties == request.raw_properties
 
 

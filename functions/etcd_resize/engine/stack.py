@@ -6,7 +6,7 @@ as empty: ``Stack.reload`` and the checks raise Missing, and nothing is changed.
 ``Lock`` allows only the newest event to change a cluster. CloudFormation sends the event of a rollback while the
 function of the cancelled update may still be running, and Lambda retries an event that did not finish. The stored
 state therefore names the event that holds the lock, and every write is conditional on the version that was read. An
-older event stops before its next step. An event that arrives while the stack is not updating gets no lock at all.
+older event stops before its next step. An event that ``late_events`` recognizes as late gets no lock at all.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, cached_property
+from typing import TypeAlias
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.certificates.authority import CA_DOCUMENT, FUNCTION_DOCUMENT, CertificateAuthority
@@ -29,6 +30,9 @@ from etcd_resize.model.records import LockRecord, State, StoredSettings, get_mem
 from etcd_resize.model.specs import ArchiveChecksums
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.health.trends import add_planned_restarts
+
+Admission: TypeAlias = Callable[[State], str]
+"""Raises Overtaken if an event has come too late, and otherwise returns ``LockRecord.settings_event_id`` for it."""
 
 logger = logging.getLogger(__name__)
 
@@ -102,12 +106,12 @@ class Stack:
         names = {"state.json": version, "settings.json": stored}
         raise Missing(*(f"{self.prefix}/{name}" for name, exists in names.items() if not exists))
 
-    def acquire_lock(self, request: Request, check_still_awaited: Callable[[], None] = lambda: None) -> Lock:
+    def acquire_lock(self, request: Request, admit: Admission = lambda _: "") -> Lock:
         """Take the cluster's lock over from any earlier event, and return it.
 
         Raises Overtaken if this event has already lost the lock to a later one. See ``Lock``.
         """
-        self._lock = Lock(self.services.state_store, request, self.services.clock.time(), check_still_awaited)
+        self._lock = Lock(self.services.state_store, request, self.services.clock.time, admit)
         return self._lock
 
     def record_planned_restart(self, member: Member) -> None:
@@ -292,12 +296,12 @@ class Lock:
     """Whether the response to one of this event's changes was lost."""
 
     def __init__(
-        self, state_store: StateStore, request: Request, now: float, check_still_awaited: Callable[[], None]
+        self, state_store: StateStore, request: Request, get_time: Callable[[], float], admit: Admission
     ) -> None:
         """Take the lock over from the event that holds it.
 
-        ``check_still_awaited`` raises Overtaken if the event has come too late. It is called between the read and the
-        conditional write, so no other event can take the lock after the check and then lose it to this one.
+        ``admit`` is called between the read and the conditional write, so no other event can take the lock after the
+        check and then lose it to this one.
 
         Raises Overtaken if this event has already lost the lock to a later one. Raises Missing for an Update if the
         state was deleted, because the cluster's members would then seem to belong to another stack.
@@ -310,8 +314,9 @@ class Lock:
             # The state belongs to an earlier stack with this name.
             if state.stack_id not in {"", request.stack_id}:
                 state = State(lock=state.lock, members=state.members)
-            lock = build_next_lock_record(state.lock, request.event_id, now)
-            check_still_awaited()
+            settings_event_id = admit(state)  # This can take a while, which must not count against a timeout.
+            lock = build_next_lock_record(state.lock, request, get_time())
+            lock = replace(lock, settings_event_id=settings_event_id)
             previous_event_ended = state.settled or state.lock.ended
             self.previous_event_may_be_running = (
                 state.lock.event_id not in {"", request.event_id} and not previous_event_ended
@@ -351,18 +356,17 @@ class Lock:
                 self.write_state(replace(self.state, lock=replace(self.state.lock, ended=True)))
 
 
-def build_next_lock_record(previous: LockRecord, event: str, now: float) -> LockRecord:
-    """Return the lock record after ``event`` has acquired the lock, or has started another attempt.
+def build_next_lock_record(previous: LockRecord, request: Request, now: float) -> LockRecord:
+    """Return the lock record after the event has acquired the lock, or has started another attempt.
 
-    Raises Overtaken if the event has already lost the lock to a later one.
+    Raises Overtaken if the event has already lost the lock to a later one, unless the holder has the same goal.
     """
-    if event in previous.previous_event_ids:
+    event = request.event_id
+    if event in previous.previous_event_ids and previous.goal != request.goal:
         raise Overtaken("this event was already superseded by a later one")
     if event == previous.event_id:
         return replace(previous, attempt=previous.attempt + 1, ended=False)
-    past = (
-        (previous.event_id, *previous.previous_event_ids)[:MAX_PAST_EVENTS]
-        if previous.event_id
-        else previous.previous_event_ids
+    past = tuple(
+        other for other in (previous.event_id, *previous.previous_event_ids) if other not in {"", event}
     )
-    return LockRecord(event, 1, now, past)
+    return LockRecord(event, 1, now, past[:MAX_PAST_EVENTS], goal=request.goal)

@@ -69,6 +69,7 @@ class AutomaticReplacement:
         return f"{self.number}-{','.join(map(str, self.members)) or _ALL_MEMBERS}"
 
 
+UPDATE_STATUS, ROLLBACK_STATUS = "UPDATE_IN_PROGRESS", "UPDATE_ROLLBACK_IN_PROGRESS"
 UPDATE_CLEANUP_STATUS = "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
 """The status of a stack whose update has succeeded, while CloudFormation deletes the resources that are no longer
 in the template."""
@@ -195,6 +196,10 @@ class LockRecord:
     """The events that held the lock earlier, newest first. They must never change the cluster again."""
     ended: bool = False
     """Whether the event was refused, and none of its changes is still in progress."""
+    goal: str = ""
+    """What the event asks for, as in ``Request.goal``. The events of a repeated update have the same goal."""
+    settings_event_id: str = ""
+    """The event that held the lock of the settings when this one arrived, if this one has their digest."""
 
 
 RecoveryPhase = Literal[
@@ -579,6 +584,13 @@ class StoredSettings:
     """The minimum size of a new member's root volume, in GiB."""
     image_name: str = ""
     """The name of the image, or empty if release 0.8 or earlier wrote these settings."""
+    origin: str = ""
+    """Whether an ``update`` or a ``rollback`` has sent ``properties``, or ``unknown`` if CloudFormation did not say.
+    It is empty if release 0.10 or earlier, or ``etcd-resize repair``, wrote these settings."""
+    rolled_back_digests: tuple[str, ...] = ()
+    """The digests of the settings that were rolled back and have not been stored again since, newest first."""
+    members_before_upgrade: tuple[str, ...] = ()
+    """The desired members before this update, if it turns the protection off and may be rolled back to release 0.10."""
 
     @property
     def lenient(self) -> bool:

@@ -710,7 +710,7 @@ def _plan_unprotect_removed_instances(
     """Plan to disable EC2's stop and termination protection for the instances of removed members.
 
     CloudFormation cannot terminate a protected instance. Without a quorum, the member list may be stale, so the
-    plan waits. If it ended instead, the instances would stay protected.
+    plan waits even if nothing is protected. If it ended instead, CloudFormation could terminate a voter.
 
     The stored state may be missing a protection if a function ended before recording it. If protection is enabled,
     the instances of all removed members are therefore unprotected, whatever the stored state says.
@@ -732,7 +732,7 @@ def _plan_unprotect_removed_instances(
         for instance in sorted(removed_instances)
         if target.protect or instance in target.protected
     )
-    return (blocked,) if steps and (blocked := wait_if_no_quorum(view)) else steps
+    return (blocked,) if removed_instances and (blocked := wait_if_no_quorum(view)) else steps
 
 
 def plan_final_snapshot(view: ClusterView, progress: Progress) -> Plan:

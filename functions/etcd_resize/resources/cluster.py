@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
+from functools import partial
 
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
@@ -15,14 +16,16 @@ from etcd_resize.engine.deletion import may_have_foreign_members, take_final_sna
 from etcd_resize.engine.departure import delete_stack_keys
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.late_events import admit_cluster_event, wait_for_twin_event
 from etcd_resize.engine.observation import ResizeObserver
-from etcd_resize.engine.rollback import check_event_is_still_awaited, is_rollback_of_members
+from etcd_resize.engine.rollback import is_rollback_of_members
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import REPAIR_COMMAND, GaveUp, OutOfTime, Refused, Retryable
+from etcd_resize.engine.stranded_members import protect_stranded_members, record_forgotten_members
+from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable
 from etcd_resize.maintenance.renewal import revoke_certificates_of_removed_members
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import Plan, ProtectInstance
+from etcd_resize.model.plan import Plan
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.planning.resize import (
     DesiredState,
@@ -43,19 +46,33 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
     that this attempt may take. Raises Refused with the reason for the stack's events. Raises Overtaken or
     Unfinished if no response must be sent.
     """
-    deadline, stack = services.clock.monotonic() + budget, Stack(services, request.prefix)
-    lock = stack.acquire_lock(request, lambda: check_event_is_still_awaited(services, request))
+    deadline = services.clock.monotonic() + budget
+    while True:
+        stack = Stack(services, request.prefix)
+        stack.acquire_lock(request, partial(admit_cluster_event, services, request))
+        try:
+            return _handle_event_while_locked(stack, request, deadline)
+        except Overtaken:
+            if not wait_for_twin_event(services, request, deadline):
+                raise
+
+
+def _handle_event_while_locked(stack: Stack, request: Request, deadline: float) -> Attributes:
+    """Create, resize or delete the cluster, and return the response attributes."""
+    services, lock = stack.services, stack.lock
     if request.action == "Delete" and not lock.state.members:
         return {}
     try:
         executor, publisher = StepExecutor(stack, request, deadline), DnsPublisher(stack, request)
+        record_forgotten_members(executor)
         is_rollback = is_rollback_of_members(services, request, lock.state, executor.desired_members)
         if request.action == "Delete":
-            _delete_cluster(executor, publisher, is_rollback=is_rollback)
+            _delete_cluster_or_protect_its_members(executor, publisher, is_rollback=is_rollback)
             return {}
         publisher.begin()
         if lock.state.recovery.unfinished:  # Only a rollback gets here. The recovery continues afterwards.
             logger.warning("the rollback leaves the cluster as it is: its repair or restore has not finished")
+            protect_stranded_members(executor)
         else:
             view = _reconcile_members(executor, publisher, is_rollback=is_rollback)
             features.finish_update(executor, publisher, view)
@@ -142,13 +159,18 @@ def _build_desired_state(
     state, settings = executor.stack.state, executor.stack.settings
     # Release 0.2 did not protect instances from being stopped, so its members are protected again.
     must_protect_again = state.has_data and not state.reconciled_member_lists and settings.protect
+    # If this update is rolled back to release 0.10, that release trusts the restored ProtectMachines=true.
+    members_before_upgrade = {*executor.stack.stored_settings.members_before_upgrade}
+    must_keep_protection = bool(members_before_upgrade) and not members_before_upgrade.issuperset(
+        map(str, executor.desired_members)
+    )
     return DesiredState(
         executor.desired_members,
         managed_members=tuple(managed.desired for managed in state.members),
         previous_size=len(state.reconciled_member_lists[0]) if state.reconciled_member_lists else 0,
         ready_timeout=timeout,
         stabilization_seconds=settings.stabilization_seconds,
-        protect=settings.protect,
+        protect=settings.protect or must_keep_protection,
         protected=frozenset(
             managed.instance for managed in state.members if managed.protected and not must_protect_again
         ),
@@ -207,7 +229,8 @@ def _has_desired_members(executor: StepExecutor) -> bool:
     """
     state, entries = executor.stack.state, tuple(map(str, executor.desired_members))
     is_shared = state.external_endpoints or executor.stack.settings.endpoints
-    return state.settled and state.reconciled_member_lists[:1] == (entries,) and not is_shared
+    has_others = not {str(managed.desired) for managed in state.members}.issubset(entries)
+    return state.settled and state.reconciled_member_lists[:1] == (entries,) and not (is_shared or has_others)
 
 
 def _apply_settings(executor: StepExecutor) -> None:
@@ -222,22 +245,33 @@ def _apply_settings(executor: StepExecutor) -> None:
 def _accept_incomplete_rollback(executor: StepExecutor, reason: Refused) -> None:
     """Leave the cluster as it is after a rollback has failed for this ``reason``.
 
-    CloudFormation would terminate the instances of the leaving members next, and they may have the only copy of the
-    data. They are therefore protected, even with ProtectMachines=false. Raises Refused if EC2 rejects that.
+    Raises Refused if the members that could not be removed cannot be protected from the cleanup.
     """
-    stack, entries = executor.stack, {*map(str, executor.desired_members)}
-    leaving = [managed for managed in stack.state.members if str(managed.desired) not in entries]
-    try:
-        if not stack.settings.protect:
-            executor.create_loop(None).apply_steps([ProtectInstance(managed.instance) for managed in leaving])
-    except (Refused, Retryable) as error:
-        names = ", ".join(managed.name for managed in leaving)
-        raise Refused(f"{reason}; {names} may still vote", f"fix this, then run {REPAIR_COMMAND}") from error
+    stack = executor.stack
+    protect_stranded_members(executor, str(reason))
     logger.warning("the rollback leaves the cluster as it is: %s", reason)
     # The health report then shows which members differ from the desired ones.
     stack.lock.write_state(
         replace(stack.state.with_reconciled_members(executor.desired_members), settled=False)
     )
+
+
+def _delete_cluster_or_protect_its_members(
+    executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool
+) -> None:
+    """Prepare the deletion of the instances. If that fails in a rollback or in a shared cluster, protect them.
+
+    CloudFormation terminates the instances even after a refusal, which could cost the other members their quorum.
+    """
+    try:
+        _delete_cluster(executor, publisher, is_rollback=is_rollback)
+    except (Refused, Retryable) as reason:
+        if (is_rollback or executor.stack.settings.endpoints) and not executor.stack.state.deleting:
+            try:
+                protect_stranded_members(executor)
+            except Refused as error:  # The response must give the reason of the refusal.
+                logger.warning("the deletion has failed (%s), and %s", reason, error)
+        raise
 
 
 def _delete_cluster(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> None:

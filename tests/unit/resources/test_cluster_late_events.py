@@ -1,30 +1,93 @@
-"""Test that an event changes nothing if Lambda delivers it only after its update has been rolled back."""
+"""Test that an event whose update is over changes no member, and that every awaited event gets its response."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE, parse_request
-from etcd_resize.errors import Overtaken, Refused
+from etcd_resize.engine.services import Attributes
+from etcd_resize.errors import EtcdResizeError, Overtaken, Refused
 from etcd_resize.handlers import provider
+from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, StackDescription
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
 
+Event = dict[str, Any]
+OUTDATED_SECONDS = 30.0
 
-def deliver_shrink_event(world: FakeStack, resource: str, status: str) -> None:
-    """Deliver an event of a shrink to one member, while the stack has this status."""
-    properties: dict[str, Any] = events.SETTINGS | world.settings | {"ClusterSize": "1"}
-    physical_id = events.STATE_PREFIX
-    if resource == CLUSTER_RESOURCE_TYPE:
-        properties = events.build_cluster_properties(world.member_entries[:1], SettingsDigest=world.digest)
-        physical_id = "etcd/cluster"
-    world.stacks.stack = replace(world.stacks.stack, status=status)
-    request = parse_request(events.build_event("Update", resource, properties, physical_id=physical_id))
-    provider.dispatch_request(world.create_services(), request, world.budget)
+
+@pytest.fixture
+def world() -> FakeStack:
+    """Return a stack of three members."""
+    stack = FakeStack()
+    stack.resize(3)
+    stack.etcd.history.clear()
+    return stack
+
+
+def set_status(world: FakeStack, status: str, outdated: str = "") -> None:
+    """Give the stack this status. For the first 30 seconds, CloudFormation reports ``outdated`` instead."""
+    world.stacks.stack, until = replace(world.stacks.stack, status=status), world.clock.now + OUTDATED_SECONDS
+
+    def describe(_: str) -> StackDescription:
+        is_outdated = outdated and world.clock.now <= until
+        return replace(world.stacks.stack, status=outdated) if is_outdated else world.stacks.stack
+
+    world.stacks.describe = describe  # type: ignore[method-assign, assignment]
+
+
+def build_settings_event(world: FakeStack, **changes: str) -> Event:
+    properties = events.SETTINGS | world.settings | changes
+    return events.build_event("Update", SETTINGS_RESOURCE_TYPE, properties, physical_id=events.STATE_PREFIX)
+
+
+def build_cluster_event(world: FakeStack, members: list[str], **changes: str) -> Event:
+    properties = events.build_cluster_properties(members, **{"SettingsDigest": world.digest, **changes})
+    return events.build_event("Update", CLUSTER_RESOURCE_TYPE, properties, physical_id="etcd/cluster")
+
+
+def deliver(world: FakeStack, event: Event) -> Attributes:
+    """Pass an event to the function, whatever the stack's status is."""
+    return provider.dispatch_request(world.create_services(), parse_request(event), world.budget)
+
+
+def deliver_during_next_wait(world: FakeStack, event: Event) -> None:
+    """Deliver an event as soon as the function that handles another one sleeps. Its response is of no interest."""
+    pending = [event]
+
+    def deliver_once() -> None:
+        if pending:
+            with suppress(EtcdResizeError):
+                deliver(world, pending.pop())
+
+    world.clock.ticks.append(deliver_once)
+
+
+def begin_shrink(world: FakeStack) -> tuple[Event, Callable[[], None]]:
+    """Begin a shrink to one member, and return its delayed event for ``Cluster`` and a function that rolls it back."""
+    settings = world.settings
+    world.send_settings_event(ClusterSize="1")
+
+    def roll_back() -> None:
+        world.roll_back_settings(settings)
+        world.roll_back_cluster(world.member_entries)
+
+    return build_cluster_event(world, world.member_entries[:1]), roll_back
+
+
+def begin_growth(world: FakeStack) -> list[str]:
+    """Store the settings of a growth to five members, launch the new instances, and return all desired members."""
+    set_status(world, UPDATE_STATUS)
+    world.send_settings_event(ClusterSize="5")
+    return [*world.member_entries, *(world.create_member(number) for number in (4, 5))]
 
 
 @pytest.mark.parametrize("resource", [SETTINGS_RESOURCE_TYPE, CLUSTER_RESOURCE_TYPE])
@@ -35,24 +98,205 @@ def deliver_shrink_event(world: FakeStack, resource: str, status: str) -> None:
         "UPDATE_ROLLBACK_COMPLETE",
         "UPDATE_ROLLBACK_FAILED",
         "UPDATE_COMPLETE",
+        "ROLLBACK_IN_PROGRESS",
+        "DELETE_IN_PROGRESS",
     ],
 )
-def test_event_is_ignored_if_its_stack_is_not_updating(resource: str, status: str) -> None:
-    world = FakeStack()
-    world.resize(3)
+def test_event_is_ignored_if_its_stack_is_not_updating(world: FakeStack, resource: str, status: str) -> None:
     stored = deepcopy((world.bucket.states, world.bucket.kept_settings))
+    event = build_settings_event(world, ClusterSize="1")
+    if resource == CLUSTER_RESOURCE_TYPE:
+        event = build_cluster_event(world, world.member_entries[:1])
+    set_status(world, status)
     with pytest.raises(Overtaken, match=status):
-        deliver_shrink_event(world, resource, status)
-    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
-    assert (world.bucket.states, world.bucket.kept_settings) == stored
+        deliver(world, event)
+    assert (world.etcd.history, world.bucket.states, world.bucket.kept_settings) == ([], *stored)
 
 
-def test_event_is_handled_if_the_status_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(name: str) -> None:
-        raise Refused(f"cannot look up the stack {name}", remedy="")
+@pytest.mark.parametrize(
+    "moment", ["rollback begins", "rollback ends", "next update begins", "next update ends"]
+)
+def test_cancelled_shrink_removes_no_member(world: FakeStack, moment: str) -> None:
+    late, roll_back = begin_shrink(world)
+    set_status(world, ROLLBACK_STATUS)
+    if moment != "rollback begins":
+        roll_back()
+    if moment.startswith("next update"):
+        set_status(world, UPDATE_STATUS)
+    if moment == "next update ends":
+        world.reconcile(begin_growth(world))
+    members, state = world.list_member_names(), world.stack().state
+    with pytest.raises(Overtaken):
+        deliver(world, late)
+    assert (world.list_member_names(), world.stack().state) == (members, state)
 
-    world = FakeStack()
-    world.resize(3)
-    monkeypatch.setattr(world.stacks, "describe", refuse)
-    deliver_shrink_event(world, CLUSTER_RESOURCE_TYPE, "UPDATE_COMPLETE")
+
+def test_cancelled_shrink_removes_no_member_if_its_rollback_saw_an_outdated_status(world: FakeStack) -> None:
+    late, roll_back = begin_shrink(world)
+    set_status(world, ROLLBACK_STATUS, outdated=UPDATE_STATUS)
+    roll_back()
+    world.clock.sleep(OUTDATED_SECONDS + 1)
+    with pytest.raises(Overtaken):
+        deliver(world, late)
+    assert world.etcd.history == []
+
+
+def test_cancelled_replacement_with_unchanged_settings_adds_no_member(world: FakeStack) -> None:
+    """A change of SubnetIds replaces members, but has the digest of its own rollback."""
+    late = build_cluster_event(
+        world, [*world.member_entries[:2], world.create_member(3, world.member_entries)]
+    )
+    set_status(world, ROLLBACK_STATUS)
+    with pytest.raises(Overtaken):
+        deliver(world, late)
+    assert world.etcd.history == []
+
+
+@pytest.mark.parametrize("is_rolled_back", [True, False], ids=["rollback", "rollback disabled"])
+def test_cancelled_shrink_does_not_silence_the_next_update(world: FakeStack, *, is_rolled_back: bool) -> None:
+    late, roll_back = begin_shrink(world)
+    if is_rolled_back:
+        roll_back()
+    members = begin_growth(world)
+    deliver_during_next_wait(world, late)
+    world.reconcile(members)
+    assert [line.split()[0] for line in world.etcd.history] == ["add", "promote"] * 2
+
+
+def test_late_rollback_does_not_undo_the_next_update(world: FakeStack) -> None:
+    late = build_cluster_event(world, world.member_entries)
+    world.reconcile(begin_growth(world))
+    with pytest.raises(Overtaken):
+        deliver(world, late)
+    assert len(world.etcd.voters) == 5
+
+
+def test_repeated_shrink_gets_its_response_if_the_cancelled_one_does_the_work(world: FakeStack) -> None:
+    late, roll_back = begin_shrink(world)
+    roll_back()
+    set_status(world, UPDATE_STATUS)
+    world.send_settings_event(ClusterSize="1")
+    deliver_during_next_wait(world, late)
+    assert deliver(world, build_cluster_event(world, world.member_entries[:1]))["Endpoints"].count(",") == 0
+    assert world.list_member_names() == ["etcd-1"]
+    assert parse_request(late).event_id in world.stack().state.lock.previous_event_ids
+
+
+def test_repeated_growth_is_not_silenced_by_the_event_that_lists_the_earlier_instances(
+    world: FakeStack,
+) -> None:
+    settings, cancelled = world.settings, begin_growth(world)
+    late = build_cluster_event(world, cancelled)
+    world.roll_back_settings(settings)
+    world.delete_obsolete_members(cancelled)
+    members = begin_growth(world)
+    deliver_during_next_wait(world, late)
+    world.reconcile(members)
+    assert len(world.etcd.voters) == 5
+
+
+@pytest.mark.parametrize("outdated", ["UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE", ROLLBACK_STATUS])
+@pytest.mark.parametrize("resource", [SETTINGS_RESOURCE_TYPE, CLUSTER_RESOURCE_TYPE])
+def test_update_survives_an_outdated_status(world: FakeStack, resource: str, outdated: str) -> None:
+    begin_shrink(world)[1]()
+    set_status(world, UPDATE_STATUS, outdated if resource == SETTINGS_RESOURCE_TYPE else "")
+    world.digest = deliver(world, build_settings_event(world, ClusterSize="1"))["Digest"]
+    set_status(world, UPDATE_STATUS, outdated if resource == CLUSTER_RESOURCE_TYPE else "")
+    deliver(world, build_cluster_event(world, world.member_entries[:1]))
+    assert world.list_member_names() == ["etcd-1"]
+
+
+@pytest.mark.parametrize("outdated", [UPDATE_STATUS, "UPDATE_FAILED", "UPDATE_ROLLBACK_FAILED"])
+def test_rollback_survives_an_outdated_status(world: FakeStack, outdated: str) -> None:
+    settings, members = world.settings, world.member_entries
+    world.reconcile(begin_growth(world))
+    set_status(world, ROLLBACK_STATUS, outdated)
+    world.roll_back_settings(settings)
+    set_status(world, ROLLBACK_STATUS)
+    world.roll_back_cluster(members)
+    assert len(world.etcd.voters) == 3
+
+
+def test_rollback_is_handled_although_that_of_the_settings_was_skipped(world: FakeStack) -> None:
+    rollback = build_cluster_event(world, world.member_entries)
+    world.reconcile(begin_growth(world))
+    set_status(world, ROLLBACK_STATUS)
+    deliver(world, rollback)
+    assert len(world.etcd.voters) == 3
+
+
+@pytest.mark.parametrize("late_size", ["1", "3", "4"])
+def test_late_settings_do_not_drop_the_next_update(world: FakeStack, late_size: str) -> None:
+    late = build_settings_event(world, ClusterSize=late_size)
+    world.roll_back_settings(world.settings)
+    members = begin_growth(world)
+    deliver(world, late)
+    world.reconcile(members)
+    assert len(world.etcd.voters) == 5
+
+
+@pytest.mark.parametrize("late_size", ["1", "4", "5"])
+def test_late_settings_do_not_drop_a_rollback(world: FakeStack, late_size: str) -> None:
+    settings, members = world.settings, world.member_entries
+    world.reconcile(begin_growth(world))
+    set_status(world, ROLLBACK_STATUS)
+    world.roll_back_settings(settings)
+    with suppress(Overtaken):
+        deliver(world, build_settings_event(world, ClusterSize=late_size))
+    world.roll_back_cluster(members)
+    assert len(world.etcd.voters) == 3
+
+
+def test_settings_that_were_rolled_back_are_not_stored_again_during_the_rollback(world: FakeStack) -> None:
+    begin_shrink(world)[1]()
+    set_status(world, ROLLBACK_STATUS)
+    with pytest.raises(Overtaken):
+        deliver(world, build_settings_event(world, ClusterSize="1"))
+    assert world.stack().settings.size == 3
+
+
+@pytest.mark.parametrize("late_size", ["5", "1"], ids=["repeated update", "other update"])
+def test_settings_that_a_late_event_overtakes_get_a_response(
+    world: FakeStack, monkeypatch: pytest.MonkeyPatch, late_size: str
+) -> None:
+    def deliver_late_event(image: str) -> ImageDescription:
+        monkeypatch.undo()
+        deliver(world, build_settings_event(world, ClusterSize=late_size))
+        return world.instances.describe_image(image)
+
+    set_status(world, UPDATE_STATUS)
+    monkeypatch.setattr(world.instances, "describe_image", deliver_late_event)
+    if late_size == "5":
+        assert "Digest" in deliver(world, build_settings_event(world, ClusterSize="5"))
+        assert world.stack().settings.size == 5
+    else:  # The update must not go on with the settings of the late event.
+        with pytest.raises(Refused, match=r"another event has changed the settings .*: deploy again$"):
+            deliver(world, build_settings_event(world, ClusterSize="5"))
+
+
+@pytest.mark.parametrize("is_status_known", [True, False])
+def test_late_update_does_not_silence_a_delete(
+    monkeypatch: pytest.MonkeyPatch, *, is_status_known: bool
+) -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    members = world.create_cluster(2)
+    set_status(world, "DELETE_IN_PROGRESS")
+    if not is_status_known:
+        monkeypatch.setattr(world.stacks, "describe", Mock(side_effect=Refused("AccessDenied", remedy="")))
+    deliver_during_next_wait(world, build_cluster_event(world, members))
+    world.send_cluster_event(members, action="Delete")
+    assert world.list_member_names() == ["m1", "m2"]
+
+
+def test_event_is_handled_if_the_status_is_unknown(world: FakeStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(world.stacks, "describe", Mock(side_effect=Refused("AccessDenied", remedy="")))
+    deliver(world, build_cluster_event(world, world.member_entries[:1]))
+    assert world.list_member_names() == ["etcd-1"]
+
+
+@pytest.mark.parametrize("status", [UPDATE_STATUS, ROLLBACK_STATUS])
+def test_event_with_an_unknown_digest_is_handled(world: FakeStack, status: str) -> None:
+    """A user's own template may pass a constant."""
+    set_status(world, status)
+    deliver(world, build_cluster_event(world, world.member_entries[:1], SettingsDigest="0" * 16))
     assert world.list_member_names() == ["etcd-1"]

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import LearnerBehind, OutOfTime, Retryable, Unfinished
+from etcd_resize.errors import LearnerBehind, OutOfTime, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.load import CpuSample
@@ -85,6 +85,19 @@ def test_reason_status_and_log_name_the_cause_and_what_helps(
     logged = [message for message in caplog.messages if message.startswith(DIAGNOSIS_LOG_PREFIX)][-1]
     for text in (reason, run_status(world), logged):
         assert all(part in text for part in ("etcd-2", cause, remedy)), text
+
+
+def test_lost_response_to_a_promotion_makes_the_rollback_wait_although_a_cause_is_known(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def lose_response_once_diagnosed(*_: object) -> None:
+        is_diagnosed = any(message.startswith(DIAGNOSIS_LOG_PREFIX) for message in caplog.messages)
+        raise Unanswered("the response was lost") if is_diagnosed else Retryable("it is still catching up")
+
+    caplog.set_level(logging.INFO)
+    monkeypatch.setattr(Gateway, "promote", lose_response_once_diagnosed)
+    assert "the response was lost" in fail_to_grow(world, memory_kills=2)
+    assert not world.stack().state.lock.ended
 
 
 def test_slow_volume_of_a_learner_shows_in_its_metrics(world: MonitoredStack) -> None:

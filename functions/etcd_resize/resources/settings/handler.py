@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
+from etcd_resize.cloudformation.request import Request, Settings, hash_properties, parse_stored_settings
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import new_members
-from etcd_resize.engine.rollback import is_rollback_request
+from etcd_resize.engine.rollback import ask_whether_stack_rolls_back, is_rollback_of_settings
 from etcd_resize.engine.services import Attributes, Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import MAX_PAST_EVENTS, Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import (
     ReplacementMarkers,
@@ -55,11 +53,12 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
     previous, lock = lock_and_read_stored_settings(services, request)
     current_markers = get_current_replacement_markers(services, request, settings, previous)
+    rolls_back = ask_whether_stack_rolls_back(services, request) if previous else False
     if previous and previous.properties == request.raw_properties:
         # This is a repeated event, or the rollback of an update that was refused here.
         record = replace(previous, markers=current_markers)
         ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
-    elif previous and is_rollback_request(services, request, previous):
+    elif previous and is_rollback_of_settings(request, previous, rolls_back=rolls_back):
         record = _build_rolled_back_record(services, request, settings, previous, current_markers)
         cluster = new_members.describe_running_cluster(services.state_store.read_state(prefix)[0], None)
         record = replace(record, warnings=tuple(new_members.format_join_warnings(record, cluster)))
@@ -80,10 +79,14 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         )
         record = replace(record, legacy_user_data=get_legacy_base_user_data(previous))
         record = replace(record, published_releases=previous.published_releases if previous else {})
+        record = replace(
+            record, members_before_upgrade=_list_members_before_upgrade(services, request, previous)
+        )
         settings = parse_stored_settings(dict(request.raw_properties), record.documents)
         record = validate_and_prepare_settings(
             Stack(services, prefix, settings), request, record, previous, budget
         )
+    record = _record_origin(record, previous, rolls_back=rolls_back)
     write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
     return _build_response_attributes(request, settings, record.markers, record.warnings)
 
@@ -101,9 +104,47 @@ def roll_back_settings_only(services: Services, request: Request) -> Attributes:
     markers = get_current_replacement_markers(services, request, settings, previous)
     if previous and previous.properties != request.raw_properties:
         record = _build_rolled_back_record(services, request, settings, previous, markers)
+        record = _record_origin(record, previous, rolls_back=True)
         write_settings_if_lock_held(services, request.prefix, replace(record, lock=lock))
         markers = record.markers
     return _build_response_attributes(request, settings, markers)
+
+
+def _record_origin(
+    record: StoredSettings, previous: StoredSettings | None, *, rolls_back: bool | None
+) -> StoredSettings:
+    """Return the record with the evidence by which ``late_events`` recognizes the events of a failed update.
+
+    ``rolls_back`` is CloudFormation's answer. An update counts as rolled back only if this event restores exactly the
+    settings before it, because a late event can arrive during a rollback, too.
+    """
+    origin = {True: "rollback", False: "update", None: "unknown"}[rolls_back]
+    if previous is None:
+        return replace(record, origin=origin)
+    digests = previous.rolled_back_digests
+    if rolls_back and previous.origin == "update" and record.properties == previous.previous_properties:
+        digests = (hash_properties(previous.properties), *digests)[:MAX_PAST_EVENTS]
+    if record.properties == previous.properties and not rolls_back:
+        origin = previous.origin
+    stored_again = hash_properties(record.properties)
+    return replace(
+        record,
+        origin=origin,
+        rolled_back_digests=tuple(digest for digest in digests if digest != stored_again),
+    )
+
+
+def _list_members_before_upgrade(
+    services: Services, request: Request, previous: StoredSettings | None
+) -> tuple[str, ...]:
+    """Return the desired members so far, if the protection was on and release 0.10 or earlier has stored that."""
+    if (
+        not previous
+        or previous.origin
+        or str(dict(previous.properties).get("ProtectMachines")).lower() != "true"
+    ):
+        return ()
+    return next(iter(services.state_store.read_state(request.prefix)[0].reconciled_member_lists), ())
 
 
 def _build_rolled_back_record(
@@ -124,6 +165,7 @@ def _build_rolled_back_record(
         markers=compute_replacement_markers_after_rollback(failed.previous_markers, markers, settings),
         previous_markers=markers,
         warnings=(),
+        members_before_upgrade=(),
     )
     if settings.image_id != dict(failed.properties).get("ImageId"):
         with suppress(Refused, Retryable):  # The earlier image may have been deregistered.
@@ -139,12 +181,8 @@ def _build_response_attributes(
         "Warnings": "; ".join(warnings) or "none",
     }
     return {
-        "Digest": _hash_properties(request.raw_properties),
+        "Digest": hash_properties(request.raw_properties),
         "Domain": settings.domain,
         **build_replacement_marker_attributes(markers, settings),
         **(template_attributes if settings.replacement_parameters else {}),
     }
-
-
-def _hash_properties(properties: tuple[tuple[str, object], ...]) -> str:
-    return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_resize.cloudformation.request import Request
-from etcd_resize.engine.rollback import check_event_is_still_awaited
+from etcd_resize.cloudformation.request import Request, hash_properties
+from etcd_resize.engine.late_events import check_event_is_still_awaited
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
     build_next_lock_record,
 )
-from etcd_resize.errors import Overtaken
+from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.records import (
     LockRecord,
     StoredSettings,
@@ -32,17 +32,35 @@ def lock_and_read_stored_settings(
         stored = services.state_store.read_settings(request.prefix)
         # Ignore settings that an earlier stack with this name has left behind.
         if stored is None or stored.stack_id != request.stack_id:
-            return None, build_next_lock_record(LockRecord(), request.event_id, services.clock.time())
-        lock = build_next_lock_record(stored.lock, request.event_id, services.clock.time())
+            return None, build_next_lock_record(LockRecord(), request, services.clock.time())
+        lock = build_next_lock_record(stored.lock, request, services.clock.time())
         check_event_is_still_awaited(services, request)
+        # The check has read the settings again, so the condition of the write no longer refers to ``stored``.
+        if services.state_store.read_settings(request.prefix) != stored:
+            continue
         stored = replace(stored, lock=lock)
         if services.state_store.write_settings(request.prefix, stored):
             return stored if request.action == "Update" else None, lock
 
 
 def write_settings_if_lock_held(services: Services, prefix: str, record: StoredSettings) -> None:
-    """Store the settings. Raises Overtaken, and writes nothing, if a later event holds the lock."""
-    stored = services.state_store.read_settings(prefix)
-    is_overtaken = stored and stored.stack_id == record.stack_id and stored.lock != record.lock
-    if is_overtaken or not services.state_store.write_settings(prefix, record):
-        raise Overtaken(f"a later event has changed the settings of {prefix}")
+    """Store the settings, unless an event with other properties has taken the lock.
+
+    That event may be the late one, so CloudFormation may still be waiting for this event. Only an update that its
+    rollback has overtaken raises Overtaken. Any other update raises Refused, and its rollback then stores the settings
+    again. A rollback is never refused, so it continues without storing them.
+    """
+    while True:
+        stored = services.state_store.read_settings(prefix)
+        if stored and stored.stack_id == record.stack_id and stored.lock != record.lock:
+            if stored.lock.goal != record.lock.goal:
+                break
+            record = replace(record, lock=stored.lock)
+        if services.state_store.write_settings(prefix, record):
+            return
+    if record.origin == "rollback":
+        return
+    text = f"another event has changed the settings of {prefix}"
+    if stored.lock.goal == hash_properties(record.previous_properties) and stored.origin == "rollback":
+        raise Overtaken(text)
+    raise Refused(text, "deploy again")

@@ -1,0 +1,171 @@
+"""Recognize an event of CloudFormation that has arrived after its update, so that it changes nothing.
+
+Lambda queues an event for up to an hour while the function is throttled. If the user cancels the update meanwhile, the
+event can arrive during the rollback, during the next update, or after both. The lock has never seen it, and would take
+it for the newest event.
+
+To drop an event for which CloudFormation waits is as harmful as to apply a late one. An event is therefore dropped only
+for positive evidence. A digest that merely differs from that of the stored settings is none, because a late event of
+``Custom::EtcdSettings`` may have overwritten them.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from etcd_resize.cloudformation.request import ClusterProperties, Request, hash_properties
+from etcd_resize.engine.rollback import fetch_stack_status
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import EtcdResizeError, Overtaken, Refused
+from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, State, StoredSettings
+
+STALE_STATUS_SECONDS = 45.0
+"""How long the evidence against an event must last. DescribeStacks is eventually consistent, and users have seen a
+status that was outdated for 30 seconds."""
+POLL_INTERVAL_SECONDS = 2.0
+_SENDING_STATUSES = frozenset(
+    {
+        "CREATE_IN_PROGRESS",
+        UPDATE_STATUS,
+        ROLLBACK_STATUS,
+        "IMPORT_IN_PROGRESS",
+        "IMPORT_ROLLBACK_IN_PROGRESS",
+    }
+)
+"""The statuses in which CloudFormation may be waiting for the response to a Create or an Update."""
+
+logger = logging.getLogger(__name__)
+
+
+def check_event_is_still_awaited(services: Services, request: Request, state: State | None = None) -> None:
+    """Raise Overtaken if the event is a Create or an Update for which CloudFormation certainly no longer waits.
+
+    ``state`` is the stored state for an event of ``Custom::EtcdCluster``, and None for one of the settings. Raises
+    Refused for an event that cannot succeed, so that CloudFormation gets a response if it does wait.
+    """
+    if request.action == "Delete":
+        return
+    deadline = services.clock.monotonic() + STALE_STATUS_SECONDS
+    while error := _find_evidence_of_lateness(services, request, state):
+        if services.clock.monotonic() >= deadline:
+            raise error
+        logger.info("checking again, because the evidence may be outdated: %s", error)
+        services.clock.sleep(POLL_INTERVAL_SECONDS)
+
+
+def admit_cluster_event(services: Services, request: Request, state: State) -> str:
+    """Check that an event of ``Custom::EtcdCluster`` is still awaited, and return its ``settings_event_id``."""
+    check_event_is_still_awaited(services, request, state)
+    if isinstance(request.properties, ClusterProperties):
+        stored = services.state_store.read_settings(request.prefix)
+        if stored and hash_properties(stored.properties) == request.properties.digest:
+            return stored.lock.event_id
+    return ""
+
+
+def _find_evidence_of_lateness(
+    services: Services, request: Request, state: State | None
+) -> EtcdResizeError | None:
+    """Return the error with which the event must end unless the evidence changes, or None if it may be awaited."""
+    stored, properties = services.state_store.read_settings(request.prefix), request.properties
+    if stored and stored.stack_id != request.stack_id:
+        stored = None
+    digest = properties.digest if isinstance(properties, ClusterProperties) else request.goal
+    status = fetch_stack_status(services, request)
+    # Outside a rollback, settings that were rolled back can belong to a repetition of their update.
+    if stored and digest in stored.rolled_back_digests:
+        if state:
+            raise Overtaken("the update of this event has been rolled back")  # This cannot be outdated.
+        if status == ROLLBACK_STATUS:
+            return Overtaken("the update of this event has been rolled back")
+    if status and status not in _SENDING_STATUSES:
+        return Overtaken(f"this event has arrived after its update, and the stack is in {status}")
+    return _judge_cluster_event(services, request, status, stored, state) if stored and state else None
+
+
+def _judge_cluster_event(
+    services: Services, request: Request, status: str | None, stored: StoredSettings, state: State
+) -> EtcdResizeError | None:
+    """Return the evidence against an event of ``Custom::EtcdCluster`` while the stack may be updating, if any."""
+    properties = request.properties
+    assert isinstance(properties, ClusterProperties)  # noqa: S101 - This narrows the type for mypy.
+    if status is None:
+        is_deleting = state.lock.goal == request.deletion_goal and not state.lock.ended
+        is_late = is_deleting and request.action == "Update"
+        return Overtaken("this event has arrived after the Delete of its resource") if is_late else None
+    if status == ROLLBACK_STATUS:
+        is_late = _is_update_being_undone(properties, stored, state)
+        return Overtaken("this event has arrived during the rollback of its update") if is_late else None
+    if _is_superseded_by_next_update(properties, stored, state):
+        return Overtaken("this event has arrived after that of the next update")
+    return _find_terminated_new_instance(services, properties, state)
+
+
+def _is_update_being_undone(properties: ClusterProperties, stored: StoredSettings, state: State) -> bool:
+    """Return whether an event that arrives during a rollback is that of the failed update.
+
+    The rollback has not restored any settings yet, and the event lists members that the cluster has not had. The
+    digests prove that the stored records know the update. A state that was rebuilt has forgotten the earlier members.
+    """
+    known_digests = {hash_properties(stored.properties), hash_properties(stored.previous_properties)}
+    return (
+        stored.origin == "update"
+        and {properties.digest, state.digest} <= known_digests
+        and tuple(map(str, properties.members)) not in state.reconciled_member_lists
+    )
+
+
+def _is_superseded_by_next_update(
+    properties: ClusterProperties, stored: StoredSettings, state: State
+) -> bool:
+    """Return whether the event has the previous settings, while one with the current settings has already arrived.
+
+    That other event proves that CloudFormation has accepted the current settings, so they are not from a late event.
+    """
+    return (
+        state.lock.settings_event_id == stored.lock.event_id != ""
+        and properties.digest
+        == hash_properties(stored.previous_properties)
+        != hash_properties(stored.properties)
+    )
+
+
+def _find_terminated_new_instance(
+    services: Services, properties: ClusterProperties, state: State
+) -> Refused | None:
+    """Return an error if the event would add a member whose instance is terminated.
+
+    That is so after the cleanup of the event's rollback. Nothing else tells the event from that of a repeated growth or
+    replacement, which has the same settings.
+    """
+    known_entries = {str(managed.desired) for managed in state.members}.union(*state.reconciled_member_lists)
+    for desired in properties.members:
+        with suppress(Refused):  # Without an answer of EC2, the event cannot be judged.
+            if (
+                state.reconciled_member_lists
+                and str(desired) not in known_entries
+                and services.instances.get_state_and_scheduled_stop(desired.instance).state == TERMINATED
+            ):
+                text = f"{desired.name} should run on {desired.instance}, which is terminated"
+                return Refused(text, "deploy again")
+    return None
+
+
+def wait_for_twin_event(services: Services, request: Request, deadline: float) -> bool:
+    """Wait until the twin that has overtaken this event has finished. Return False if the lock's holder is no twin.
+
+    A twin is another event with the same goal, as when a cancelled update is repeated. Nothing shows for which of them
+    CloudFormation waits, so both must respond. The wait ends halfway to the deadline, because the twin may have died.
+    """
+    clock = services.clock
+    give_up_at = (clock.monotonic() + deadline) / 2
+    state = services.state_store.read_state(request.prefix)[0]
+    while state.lock.goal == request.goal and state.lock.event_id != request.event_id:
+        clock.sleep(POLL_INTERVAL_SECONDS)  # A twin that has just arrived has not unsettled the state yet.
+        state = services.state_store.read_state(request.prefix)[0]
+        has_finished = state.deleting if request.action == "Delete" else state.settled
+        if has_finished or state.lock.ended or clock.monotonic() >= give_up_at:
+            return True
+    return False
