@@ -227,8 +227,8 @@ Resources:
               [cloudformation:ListStacks, ec2:AssignPrivateIpAddresses, ec2:CreateNetworkInterface,
                ec2:DeleteNetworkInterface, ec2:DescribeAvailabilityZones, ec2:DescribeImages,
                ec2:DescribeInstanceStatus, ec2:DescribeInstances, ec2:DescribeNetworkInterfaces,
-               ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints, ec2:DescribeVpcs,
-               ec2:UnassignPrivateIpAddresses, route53:ListHostedZonesByVPC]
+               ec2:DescribeRouteTables, ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints,
+               ec2:DescribeVpcs, ec2:UnassignPrivateIpAddresses, route53:ListHostedZonesByVPC]
             Resource: '*'
           - Effect: Allow
             Action:

@@ -135,8 +135,9 @@ Resources:
               [cloudformation:ListStacks, ec2:AssignPrivateIpAddresses, ec2:CreateNetworkInterface,
                ec2:DeleteNetworkInterface, ec2:DescribeAvailabilityZones, ec2:DescribeImages,
                ec2:DescribeInstanceStatus, ec2:DescribeInstances, ec2:DescribeNetworkInterfaces,
-               ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints, ec2:DescribeVpcs,
-               ec2:UnassignPrivateIpAddresses, route53:ListHostedZonesByVPC, secretsmanager:GetSecretValue]
+               ec2:DescribeRouteTables, ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints,
+               ec2:DescribeVpcs, ec2:UnassignPrivateIpAddresses, route53:ListHostedZonesByVPC,
+               secretsmanager:GetSecretValue]
             Resource: '*'
           - Effect: Allow
             Action:

@@ -1146,7 +1146,7 @@ Resources:
             Version: '2012-10-17'
             Statement:
               - Effect: Allow
-                Action: [ec2:DescribeInstances, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints]
+                Action: [ec2:DescribeInstances, ec2:DescribeRouteTables, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints]
                 Resource: '*' # These actions have no resource-level permissions.
               - Effect: Allow # To find the members whose DNS records were created by release 0.4 or earlier.
                 Action: cloudformation:ListStackResources
@@ -1204,12 +1204,9 @@ Resources:
                   Action: [ec2:DescribeSecurityGroups, ec2:DescribeVpcs]
                   Resource: '*'
                 - !Ref AWS::NoValue
-              - !If
-                - HasRouteTables
-                - Effect: Allow # A new endpoint gets the tags of the stack.
-                  Action: cloudformation:DescribeStacks
-                  Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
-                - !Ref AWS::NoValue
+              - Effect: Allow # To recognize a rollback, and to give a new endpoint the tags of the stack.
+                Action: cloudformation:DescribeStacks
+                Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
 
   # --- Guards against deploying the wrong template: CloudFormation immediately rejects a change of a resource's type ---
 

@@ -108,7 +108,11 @@ def observe_cluster(
     with ThreadPoolExecutor() as pool:
         instances_future = pool.submit(fetch_instances)
         layout_future = pool.submit(
-            lambda: survey.prefetch_layout(account, stack, _select_own(instances_future.result()))
+            lambda: (
+                survey.try_describe_layout(account, stack)
+                if is_informational and not brief
+                else survey.prefetch_layout(account, stack, _select_own(instances_future.result()))
+            )
         )
         alarms_future = pool.submit(monitoring.list_firing_alarms, account, stack)
         schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)

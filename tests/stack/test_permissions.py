@@ -60,6 +60,8 @@ UNUSED_PERMISSIONS = {
 
 Each key is an action and the objects to which it applies.
 """
+SUBNET_MOVE_PERMISSIONS = {("ec2:DescribeRouteTables", ""), ("cloudformation:DescribeStacks", "")}
+"""The permissions that the network function uses only if ``SubnetIds`` changes."""
 
 
 @pytest.mark.usefixtures("with_endpoint")  # Otherwise, the network function gets further permissions.
@@ -90,7 +92,8 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         }
         granted = {(grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed}
         retries = {grant for grant in granted if name == "Health" and grant[0].startswith("route53:")}
-        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries, name
+        moves = SUBNET_MOVE_PERMISSIONS if name == "Network" else set()
+        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -12,6 +13,7 @@ from etcd_resize.planning.vpc import STACK_TAG_PREFIX
 from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
+from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -51,6 +53,38 @@ def test_stacks_of_a_vpc_share_its_s3_endpoint_in_any_order(
     (endpoint,) = playground._list_vpc_endpoints()
     assert f"{STACK_TAG_PREFIX}second" not in {tag["Key"] for tag in endpoint["Tags"]}
     second.resize(1, **tables)
+
+
+@pytest.mark.usefixtures("with_endpoint")
+def test_subnet_without_s3_is_refused_or_reported_and_the_advice_works(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world, ec2 = new_world(playground, "moves"), playground.client("ec2")
+    world.resize(1)
+    before, desk = world.fingerprint_machines(), DocShell(world, tmp_path)
+    subnet = ec2.create_subnet(
+        VpcId=playground.vpc_id,
+        CidrBlock=f"{playground.network}.40.0/24",
+        AvailabilityZone=f"{playground.region}a",
+    )["Subnet"]["SubnetId"]
+    table, later_table = (
+        ec2.create_route_table(VpcId=playground.vpc_id)["RouteTable"]["RouteTableId"] for _ in range(2)
+    )
+    association = ec2.associate_route_table(RouteTableId=table, SubnetId=subnet)["AssociationId"]
+    refused = world.deploy(1, SubnetIds=subnet)
+    assert (refused.status, world.fingerprint_machines()) == ("UPDATE_ROLLBACK_COMPLETE", before)
+    assert f"add {table} to RouteTableIds" in refused.reason
+    world.resize(1, SubnetIds=subnet, RouteTableIds=table)
+    assert " is fine" in desk.run_commands(["etcd-resize status"])
+
+    ec2.disassociate_route_table(AssociationId=association)
+    ec2.associate_route_table(RouteTableId=later_table, SubnetId=subnet)
+    printed = desk.run_commands(["etcd-resize status"])
+    assert f"no route to S3 from {subnet}" in printed
+    desk.deploy(re.findall(r"^Next: (.+)$", printed, re.MULTILINE))
+    assert " is fine" in desk.run_commands(["etcd-resize status"])
+    world.delete()
+    ec2.delete_subnet(SubnetId=subnet)  # Later tests would choose it, because it is private.
 
 
 def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_internet(

@@ -330,7 +330,8 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
     if stranded := {
         member: zone
         for member, zone in zones.items()
-        if zone in network.zone_names.values() and zone not in network.offering_zones
+        if zone in network.zone_names.values()
+        and zone not in {*network.offering_zones, *network.impaired_zones}
     }:
         text = (
             f"{', '.join(stranded)} could not be replaced, because AWS does not offer the InstanceType"

@@ -100,7 +100,7 @@ def try_describe_layout(account: Account, stack: Stack) -> Layout | None:
 def prefetch_layout(account: Account, stack: Stack, instances: Collection[MemberInstance]) -> Layout | None:
     """Describe the layout if one zone has too many of the instances, and otherwise return None without any call.
 
-    ``status`` calls this function while it waits for the health report, so that its warning costs no time.
+    This is for callers that save calls. ``status`` always describes the layout, while it waits for the health report.
     """
     is_needed = findings.has_critical_zone([instance.zone for instance in instances])
     return try_describe_layout(account, stack) if is_needed else None
@@ -129,7 +129,7 @@ def add_zone_findings(
 ) -> Situation:
     """Return the situation with the problems of failed zones, and with the warning about a fragile layout.
 
-    ``layout`` is the result of ``prefetch_layout``. AWS is called only if something is wrong.
+    ``layout`` is None unless it has been described already. AWS is called only if something is wrong.
     """
     if not layout and (
         any(failure.resource == "Instance" for failure in stack_failures)

@@ -62,6 +62,8 @@ had this resource. The replacement markers of those members follow the prefix.""
 CHECK_MEMORY_SEPARATOR = "/check-memory-"
 """If a release after 0.6 created the stack, ``NEW_STACK_ID`` is followed by this separator and by the default of
 SnapshotCheckMemory."""
+ROLLBACK_STATUSES = {"UPDATE_ROLLBACK_IN_PROGRESS", "UPDATE_ROLLBACK_FAILED", "UPDATE_FAILED"}
+"""The statuses that a stack can show during a rollback. The last two are outdated for a moment after its start."""
 
 Event: TypeAlias = dict[str, Any]
 
@@ -206,14 +208,15 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     that may be their only internet access. A stack of release 0.6 or earlier keeps the memory size of its snapshot
     check.
 
-    Raises Refused if another cluster uses the domain, or if the members of a new stack would lack the internet
-    access that they need.
+    Raises Refused if another cluster uses the domain, if the members of a new stack would lack the internet
+    access that they need, or if an update moves the stack to a subnet that cannot reach S3.
     """
     properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
         return ResourceResponse(physical_id or NEW_STACK_ID)
     if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"]:
         _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
+    _check_new_subnets_reach_s3(request)
     markers = properties["Markers"]
     if not physical_id:
         is_new = not _may_have_members(request["StackId"], properties["Provider"])
@@ -261,6 +264,42 @@ def _check_domain_available(zone: str, domain: str, provider: str) -> None:
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
         raise Refused(f"Domain {domain} has the members of another cluster ({names})", "set another Domain")
+
+
+def _check_new_subnets_reach_s3(request: Event) -> None:
+    """Raise Refused if an update adds a subnet that certainly cannot reach S3.
+
+    ``Settings`` gets no event if only ``SubnetIds`` changes. This resource follows the S3 endpoint, and precedes the
+    members. A rollback and a recovery are never refused, and the check is skipped if AWS does not answer.
+    """
+    properties, stack = request["ResourceProperties"], request["StackId"]
+    before, after = (
+        [subnet.strip() for subnet in values.get("SubnetIds", ())]
+        for values in (request.get("OldResourceProperties", {}), properties)
+    )
+    if not before or {*after} <= {*before}:
+        return
+    public = properties["PublicAddresses"] == "on" or (
+        not properties["PublicAddresses"] and request["PhysicalResourceId"].startswith(LEGACY_ID_PREFIX)
+    )
+    interfaces = NetworkInterfaces()
+    try:
+        tables = interfaces.find_route_tables_without_s3(
+            {*before, *after}, stack.split(":")[4], public=public
+        )
+        # A rollback returns to subnets that still have members, which holds even if the status is outdated.
+        in_use = interfaces.find_member_subnets(properties["Provider"], stack)
+        problem = vpc.find_subnet_move_problem(
+            before, [subnet for subnet in after if subnet not in in_use], tables
+        )
+        if not problem or Stacks().describe(stack).status in ROLLBACK_STATUSES:
+            return
+        if any(state.recovery.unfinished or state.restarts_on_new_instances for state in _read_states()):
+            return
+    except Refused as reason:  # The service role of an earlier release forbids the lookup of the routes.
+        logger.warning("cannot check whether the new subnets reach S3: %s", reason.full_message)
+        return
+    raise Refused.from_problem(problem)
 
 
 def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:

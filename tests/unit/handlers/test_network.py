@@ -5,6 +5,7 @@ Members of new stacks have no public address. Members of older stacks keep the d
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 from unittest.mock import Mock
 
@@ -12,7 +13,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
-from etcd_resize.model.records import State
+from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.resources.settings.user_data import find_internet_dependency
 from tests.support.fakes.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
 from tests.support.fakes.stack import FakeStack
@@ -304,3 +305,44 @@ def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
     for answer in (created, updated, rolled_back):
         assert (answer.physical_id, answer.attributes["SnapshotCheckMemory"]) == (physical, memory)
         assert answer.attributes["PublicAddresses"] == ("subnet" if members else "off")
+
+
+@pytest.mark.parametrize(
+    ("situation", "is_refused"),
+    [
+        ({}, True),
+        ({"status": "UPDATE_ROLLBACK_COMPLETE"}, True),  # This is the outdated status of the previous update.
+        ({"status": "UPDATE_ROLLBACK_IN_PROGRESS"}, False),
+        ({"status": "UPDATE_ROLLBACK_FAILED"}, False),
+        ({"in_use": {"old", "new"}}, False),
+        ({"recovery": RecoveryRecord(number=1)}, False),
+        ({"public": "on"}, False),
+        ({"denied": "routes"}, False),
+        ({"denied": "status"}, False),
+    ],
+)
+def test_move_to_a_subnet_without_s3_is_refused_but_never_a_rollback_a_repair_or_without_an_answer(
+    monkeypatch: pytest.MonkeyPatch, situation: dict[str, Any], *, is_refused: bool
+) -> None:
+    ec2, stacks = Mock(), Mock()
+    ec2.find_route_tables_without_s3.side_effect = lambda *_, public: {} if public else {"new": "rtb-1"}
+    ec2.find_member_subnets.return_value = situation.get("in_use", {"old"})
+    stacks.describe.return_value.status = situation.get("status", "UPDATE_IN_PROGRESS")
+    if denied := situation.get("denied"):
+        call = ec2.find_route_tables_without_s3 if denied == "routes" else stacks.describe
+        call.side_effect = Refused("AccessDenied", remedy="")
+    state = State(recovery=situation.get("recovery", RecoveryRecord()))
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(network, "Stacks", lambda: stacks)
+    monkeypatch.setattr(network, "_read_states", lambda: [state])
+    properties = {"Provider": "arn", "PublicAddresses": situation.get("public", ""), "HostedZoneId": ""}
+    event = {
+        "RequestType": "Update",
+        "StackId": "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd/1",
+        "PhysicalResourceId": network.NEW_STACK_ID,
+        "OldResourceProperties": {"SubnetIds": ["old"]},
+        "ResourceProperties": {**properties, "Markers": ["blue"], "SubnetIds": ["old", " new"]},
+    }
+    refusal = pytest.raises(Refused, match=r"no route to S3 from new, .*: add rtb-1 to RouteTableIds")
+    with refusal if is_refused else nullcontext():
+        network.handle_release_defaults_resource(event)
