@@ -33,8 +33,9 @@ def build_status_document(stack: str, situation: Situation) -> dict[str, Any]:
     document: dict[str, Any] = {}
     if report.state:
         zones = {instance.address: instance.zone for instance in situation.displayed_instances}
+        is_degraded = problems or situation.locks_out_new_clients
         document = to_dict(report) | {
-            "state": DEGRADED if problems and report.state == HEALTHY else report.state,
+            "state": DEGRADED if is_degraded and report.state == HEALTHY else report.state,
             "members": [
                 {**to_dict(member), "zone": zones.get(member.address) or None} for member in report.members
             ],

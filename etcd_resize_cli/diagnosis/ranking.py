@@ -142,6 +142,8 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
     for problem in (*problems, *situation.report.findings.warnings):
         if problem.kind in CHECKED_KINDS or (problem.kind == "slow-fsync" and problem.member in slow_ids):
             continue
+        if problem.kind == "dns-record" and (situation.dns_changes.missing or situation.dns_changes.wrong):
+            continue  # The command's own comparison of the records has reported this.
         severity = Severity.NOTICE if problem.kind in NOTICE_KINDS else Severity.WARNING
         finding = replace(
             Finding.from_problem(problem, Severity.PROBLEM if problem in problems else severity),

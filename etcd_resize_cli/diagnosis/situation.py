@@ -139,7 +139,7 @@ class Situation:
         ]
 
     @property
-    def state(self) -> str:
+    def cluster_state(self) -> str:
         """Return the report's state, corrected for a running update and for deleted resources and rules."""
         state = self.report.state
         if state == DEGRADED and self.is_changing and not self.lasting_problems:
@@ -147,6 +147,21 @@ class Situation:
         return (
             DEGRADED if state == HEALTHY and (self.resource_problems or self.missing_cluster_rules) else state
         )
+
+    @property
+    def has_healthy_cluster(self) -> bool:
+        """Return whether the cluster is healthy, even if no name serves a new client. Repairs depend only on this."""
+        return self.cluster_state == HEALTHY
+
+    @property
+    def locks_out_new_clients(self) -> bool:
+        """Return whether there is evidence that no name in ``ClientEndpoints`` serves a new client."""
+        return self.report.serves_new_clients is False
+
+    @property
+    def state(self) -> str:
+        """Return the state of the cluster, which is at best degraded if new clients cannot connect."""
+        return DEGRADED if self.has_healthy_cluster and self.locks_out_new_clients else self.cluster_state
 
     @property
     def is_healthy(self) -> bool:

@@ -52,16 +52,21 @@ def format_health_headline(stack: str, situation: Situation, findings: Collectio
     if assessment.quorum == Quorum.UNKNOWN:
         answering = sum(member.is_responding for member in assessment.members)
         return f"It is unknown whether {stack} works: {answering} of {total} members answer its functions."
+    return f"{stack} {_describe_working_cluster(situation, severity, is_complete=healthy == total)}: {count}."
+
+
+def _describe_working_cluster(situation: Situation, severity: Severity, *, is_complete: bool) -> str:
+    """Return the verdict on a cluster with a quorum. ``is_complete`` means that all its members are healthy voters."""
+    if situation.locks_out_new_clients:
+        return "works, but new clients cannot connect"
     if severity == Severity.PROBLEM or not situation.is_healthy:
-        verdict = "works, but something is wrong"
-    elif rejected := report.rejected_clients:
+        return "works, but something is wrong"
+    if rejected := situation.report.rejected_clients:
         clients = f"the client {rejected[0]}" if len(rejected) == 1 else f"{len(rejected)} clients"
-        verdict = f"works, but {clients} cannot connect"
-    elif severity == Severity.WARNING:
-        verdict = "works, but needs attention"
-    else:
-        verdict = "is fine" if healthy == total else "works, and its members are changing"
-    return f"{stack} {verdict}: {count}."
+        return f"works, but {clients} cannot connect"
+    if severity == Severity.WARNING:
+        return "works, but needs attention"
+    return "is fine" if is_complete else "works, and its members are changing"
 
 
 def describe_running_or_failed_stack_operation(status: str) -> str:

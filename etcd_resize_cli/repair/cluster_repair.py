@@ -104,7 +104,7 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
             "defragment the databases one after the other, and disarm the alarm NOSPACE",
             lambda: send_request(account, stack, DefragmentAll()),
         )
-    if situation.report.list_affected_members("certificate"):
+    if situation.report.list_affected_members("certificate") or situation.report.misnamed_members:
         yield Repair(
             "renew the certificates",
             lambda: send_request(account, stack, RenewStackCertificates()),

@@ -55,9 +55,16 @@ class RepairOutcome:
 
     @property
     def is_complete(self) -> bool:
-        """Return whether the cluster is healthy, and every revocation has taken effect."""
-        situation = self.situation
-        return bool(situation and situation.is_healthy and not situation.report.select_problems("revocation"))
+        """Return whether the cluster is healthy, and every revocation and renewal has taken effect.
+
+        Names that fail for a reason outside the stack do not count, because no repair can change that.
+        """
+        if not (situation := self.situation):
+            return False
+        has_failed_renewal = situation.locks_out_new_clients and situation.report.misnamed_members
+        return situation.has_healthy_cluster and not (
+            has_failed_renewal or situation.report.select_problems("revocation")
+        )
 
 
 class RepairWorkflow:

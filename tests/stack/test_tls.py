@@ -1,11 +1,12 @@
-"""Test stacks with TLS: client certificates, a CA rotation under writes, and that no private key leaks."""
+"""Test stacks with TLS: client certificates, a CA rotation under writes, the members' names, and that no key leaks."""
 
 from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 from threading import Thread
@@ -19,8 +20,8 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.instance_files import AGENT_PORT
-from etcd_resize.model.membership import Credentials, build_client_url
-from etcd_resize.model.specs import CRL_ETCD_KEY, CRL_FILE, INSTANCE_CONFIG_DIR
+from etcd_resize.model.membership import Credentials, Identity, build_client_url
+from etcd_resize.model.specs import CERTIFICATE_FILE, CRL_ETCD_KEY, CRL_FILE, INSTANCE_CONFIG_DIR
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load import client_bundle
@@ -105,6 +106,10 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     authorities = json.loads(read_object("pki/authority"))["authorities"].values()
     keys = [get_unique_key_line(authority["key"]) for authority in authorities]
     assert len(keys) == 2
+    signing_ca = json.loads(read_object("pki/authority"))
+    assert_status_sees_what_a_new_client_sees(
+        world, desk, pki.CaKeyPair(signing_ca["certificate"], signing_ca["key"])
+    )
     client_keys = [
         get_unique_key_line(json.loads(read_object("pki/function"))["key"]),
         get_unique_key_line(renewed.key),
@@ -177,6 +182,40 @@ def rotate_ca(world: World, desk: DocShell) -> None:
             desk.run_commands(download)
             writers.go.restart()
         writers.assert_still_writing()
+
+
+def assert_status_sees_what_a_new_client_sees(world: World, desk: DocShell, authority: pki.CaKeyPair) -> None:
+    """Hide the names, then install certificates for another domain, and compare ``status`` with a real client."""
+    playground, route53 = world.playground, world.playground.client("route53")
+    outputs = playground.get_outputs(world.stack)
+    bundle = "--cacert=etcd-client/ca.pem --cert=etcd-client/client.pem --key=etcd-client/client-key.pem"
+    write = f"etcdctl --endpoints={outputs['ClientEndpoints']} {bundle} --command-timeout=1s put new client"
+
+    def assert_locked_out(evidence: str) -> str:
+        status = " ".join(desk.run_commands([f"! {write}", "! etcd-resize status"]).split())
+        assert f"{world.stack} works, but new clients cannot connect: 3 of 3 members are healthy." in status
+        assert evidence in status
+        return status
+
+    vpc = {"VPCRegion": "us-east-1", "VPCId": playground.vpc_id}
+    names = [f"{machine.name}.{outputs['Domain']}" for machine in world.machines]
+    with ExitStack() as hiding_zones:
+        for name in names:
+            zone = route53.create_hosted_zone(Name=name, CallerReference=name, VPC=vpc)["HostedZone"]
+            hiding_zones.callback(route53.delete_hosted_zone, Id=zone["Id"])
+        assert_locked_out(f"the VPC does not resolve {min(names)}")
+
+    for machine in world.machines:
+        file = machine.folder / "root" / INSTANCE_CONFIG_DIR.lstrip("/") / CERTIFICATE_FILE
+        identity = Identity(world.stack, machine.name, machine.address)
+        signed = pki.renew_member_certificate(
+            [authority], identity, file.read_text(), time.time(), "other.internal"
+        )
+        assert signed
+        file.write_text(signed.certificate)
+    status = assert_locked_out(f"is not valid for {names[0]}, {outputs['Domain']}")
+    assert f"Next: etcd-resize --stack {world.stack} repair" in status
+    assert f"{world.stack} is fine" in desk.run_commands(["etcd-resize repair --yes", write])
 
 
 def assert_a_forged_event_gets_no_certificate(world: World) -> None:

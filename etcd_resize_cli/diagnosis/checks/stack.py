@@ -76,7 +76,7 @@ def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
     empty list while the cluster is unhealthy or changing, because the data on these instances may be needed.
     Instances in a failed zone are omitted, because EC2 may be unable to terminate them.
     """
-    if not situation.is_healthy or situation.is_changing:
+    if not situation.has_healthy_cluster or situation.is_changing:
         return []
     addresses = {member.address for member in situation.assessment.members}
     return [

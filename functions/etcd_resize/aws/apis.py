@@ -111,12 +111,17 @@ class Stacks:
     _cloudformation = lazy_client("cloudformation", retry_throttling=True)
 
     def describe(self, name: str) -> StackDescription:
-        """Return the status, role, parent, parameters and tags of the stack with this name or ID."""
+        """Return the description of the stack with this name or ID."""
         with translate_aws_errors(f"look up the stack {name}"):
             response = self._cloudformation.describe_stacks(StackName=name)["Stacks"][0]
         tags = {key: value for key, value in parse_tags(response).items() if not key.startswith("aws:")}
         role, parent = response.get("RoleARN", ""), response.get("ParentId", "")
-        return StackDescription(response["StackStatus"], role, parent, parse_stack_parameters(response), tags)
+        outputs = {
+            entry.get("OutputKey", ""): entry.get("OutputValue", "") for entry in response.get("Outputs", ())
+        }
+        return StackDescription(
+            response["StackStatus"], role, parent, parse_stack_parameters(response), tags, outputs
+        )
 
     def list_resources(self, name: str) -> dict[str, str]:
         """Return the physical IDs of a stack's resources, by logical ID. Raises Refused if the call fails."""

@@ -83,6 +83,8 @@ class DnsPublisher:
         """Whether the event is an update that moves the names to another domain or zone."""
         self._is_move_served = False
         """Whether Route 53 is known to serve the names in their new place."""
+        self.served_names: Sequence[str] = ()
+        """The names that Route 53 is known to serve. There are none until one of them has resolved in the VPC."""
 
     @cached_property
     def _zone(self) -> HostedZone:
@@ -387,6 +389,7 @@ class DnsPublisher:
             self._clock.sleep(POLL_INTERVAL_SECONDS if number else 0.0)
             try:
                 if any(map(self._stack.services.proxy.can_resolve, names)):
+                    self.served_names = names
                     return False
             except Retryable as reason:
                 logger.warning("cannot check whether the VPC resolves %s: %s", names[0], reason)

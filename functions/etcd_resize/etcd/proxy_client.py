@@ -26,6 +26,7 @@ from etcd_resize.model.membership import (
     Member,
     User,
 )
+from etcd_resize.model.name_check import NameLookup
 from etcd_resize.model.operation import ResponseT
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.port_probes import PortProbes
@@ -108,6 +109,10 @@ class ProxyClient:
     def can_resolve(self, name: str) -> bool:
         """Return whether a DNS name resolves in the VPC."""
         return self._call(operations.CanResolve(name))
+
+    def resolve_names(self, names: Iterable[str]) -> dict[str, NameLookup]:
+        """Look DNS names up in the VPC. Raises Refused if the proxy function belongs to release 0.10 or earlier."""
+        return self._call(operations.ResolveNames([*names]))
 
     def _call(self, request: operations.InstanceOperation[ResponseT]) -> ResponseT:
         return _unwrap_response(request, self.send_request(request))

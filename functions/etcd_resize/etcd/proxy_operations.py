@@ -27,6 +27,7 @@ from etcd_resize.model.membership import (
     Member,
     User,
 )
+from etcd_resize.model.name_check import NameLookup
 from etcd_resize.model.operation import Operation, ResponseT
 from etcd_resize.model.port_probes import PortProbes
 from etcd_resize.model.serialization import json_keys
@@ -112,6 +113,10 @@ class CheckUrlsReachable(InstanceOperation[None], wire_name="reach"):
 
 class CanResolve(InstanceOperation[bool], wire_name="resolves"):
     name: str
+
+
+class ResolveNames(InstanceOperation[dict[str, NameLookup]], wire_name="resolve_names"):
+    names: Sequence[str]
 
 
 class ReadView(EtcdOperation[ClusterView], wire_name="view"): ...

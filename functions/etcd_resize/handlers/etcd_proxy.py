@@ -231,6 +231,7 @@ class EtcdProxy:
     check_urls_reachable: Callable[[Iterable[str]], None] = reachability.check_urls_reachable
     can_resolve: Callable[[str], bool] = reachability.can_resolve
     probe_ports: Callable[..., PortProbes] = port_probes.probe_ports
+    resolve_name: Callable[[str], list[str]] = reachability.resolve_name
     _etcd: EtcdClient | None = None
     _access: operations.EtcdAccess | None = None
     _last_used_at: float = 0.0
@@ -476,6 +477,9 @@ ROUTES: Mapping[str, Route[_Invocation]] = index_routes(
     operations.UploadLog.route_to(_Invocation.upload_log),
     operations.CheckUrlsReachable.route_to(lambda call, request: call.proxy.check_urls_reachable(request.urls)),
     operations.CanResolve.route_to(lambda call, request: call.proxy.can_resolve(request.name)),
+    operations.ResolveNames.route_to(
+        lambda call, request: reachability.look_up_names(request.names, call.proxy.resolve_name, call.clock.sleep)
+    ),
     operations.ReadView.route_to(lambda call, _: call.proxy.read_view(call.etcd)),
     operations.ReadViewAndStatuses.route_to(_Invocation.read_view_and_statuses),
     operations.Examine.route_to(_Invocation.examine_cluster),

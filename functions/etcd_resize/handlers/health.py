@@ -1,8 +1,8 @@
 """Implement the Lambda function ``ClusterHealth``, which runs every minute and on demand.
 
-It reads the stored state, tests a read and a write through each member, and builds the health report from the
-results. If ``HEAL_AFTER_MINUTES`` is set, it then repairs a dead member. If ``REFRESH_DAYS`` is set, it replaces
-members that have old images. It also retries a publication of DNS records that has failed.
+It reads the stored state, tests a read and a write through each member, checks the DNS names, and builds the health
+report from the results. If ``HEAL_AFTER_MINUTES`` is set, it then repairs a dead member. If ``REFRESH_DAYS`` is set, it
+replaces members that have old images. It also retries a publication of DNS records that has failed.
 
 The function returns the report as data, with its text under the key "text". It also logs one line for each member,
 and the metrics in CloudWatch's embedded metric format, which needs no call to CloudWatch.
@@ -29,6 +29,7 @@ from etcd_resize.etcd import releases
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
+from etcd_resize.maintenance.name_check import NameCheck
 from etcd_resize.maintenance.observation import add_comparison_and_history, add_live_data, observe_members
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
@@ -56,8 +57,8 @@ def check_cluster_health(
     """Test the stack's etcd cluster, and return a health report, or None if its creation has not finished.
 
     ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the
-    last snapshot check. None means that there is no limit. With ``read_only``, nothing is written. With
-    ``on_demand``, the test write is made, but the history is left to the scheduled checks.
+    last snapshot check. None means that there is no limit. With ``read_only``, nothing is written to etcd. With
+    ``read_only`` or ``on_demand``, the history of the members is left to the scheduled checks.
     ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
     Raises Refused if the stored state cannot be read, and Unreached if the proxy function does not respond. A
@@ -82,6 +83,7 @@ def check_cluster_health(
             raise
         except (Refused, Retryable) as error:
             observed = observed.with_unknown(topic, error.problem.text)
+    name_check = NameCheck(stack, observed)
     if tls := stack.settings.tls_settings:
         observed = replace(
             observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
@@ -101,7 +103,7 @@ def check_cluster_health(
     observed = replace(
         observed, join_problems=tuple(new_members.find_join_problems(stack.stored_settings, running))
     )
-    return build_report(_add_ami_details(stack, observed))
+    return build_report(name_check.finish(_add_ami_details(stack, observed)))
 
 
 def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
@@ -119,14 +121,14 @@ def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
     return create if stack.settings.tls_settings else ""
 
 
-def _add_cluster_size_parameter(stack: Stack, observed: Observations) -> Observations:
-    """Add the stack parameter ClusterSize, unless the stack is changing or has failed.
+def _add_stack_description(stack: Stack, observed: Observations) -> Observations:
+    """Add the stack's description, and its parameter ClusterSize unless the stack is changing or has failed.
 
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
     """
     deployed = stack.services.stacks.describe(stack.name)
     size = int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
-    return replace(observed, size=size)
+    return replace(observed, deployed=deployed, size=size)
 
 
 def _add_newest_snapshot(stack: Stack, observed: Observations) -> Observations:
@@ -173,7 +175,7 @@ def _add_dns_problem(stack: Stack, observed: Observations) -> Observations:
 
 
 _OPTIONAL_READS = {
-    Topic.SIZE: _add_cluster_size_parameter,
+    Topic.SIZE: _add_stack_description,
     Topic.SNAPSHOT: _add_newest_snapshot,
     Topic.SNAPSHOT_CHECK: _add_last_snapshot_check,
     Topic.SNAPSHOT_COPY: _add_offsite_copy_status,

@@ -6,7 +6,8 @@ import os
 import socket
 import time
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
@@ -15,11 +16,16 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.instance.on_instance import fetch
+from etcd_resize.model.name_check import NameLookup
 
 REACHABILITY_TIMEOUT_SECONDS = 3.0
 """How long the test connection to a download URL may take."""
 RETRY_DELAYS_SECONDS = (0.2, 1.0)
 """The pauses before the retries of a read."""
+LOOKUP_ATTEMPTS = 3
+"""How often the lookup of a name must fail before that counts as evidence. A single lookup can get lost."""
+LOOKUP_TIMEOUT_SECONDS, LOOKUP_PAUSE_SECONDS = 2.0, 0.5
+"""How long an attempt waits for the resolver, and the pause before the next one."""
 FAKE_INTERNET_VARIABLE = "INTERNET_ON_LOOPBACK"
 """In the playground, this environment variable holds the ``host:port`` of a local server that replaces the internet."""
 _PRESIGNED_URL_MARKER = "X-Amz-Signature="
@@ -101,6 +107,46 @@ def can_resolve(name: str) -> bool:
     A private name does not resolve in a VPC without DNS support, or in another VPC.
     """
     try:
-        return bool(socket.getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM))
+        return bool(resolve_name(name))
     except OSError:
         return False
+
+
+def resolve_name(name: str) -> list[str]:
+    """Return the IPv4 addresses of a DNS name, as a client in this network gets them. Raises OSError without any."""
+    answers = socket.getaddrinfo(f"{name}.", None, socket.AF_INET, socket.SOCK_STREAM)
+    return [str(address[0]) for *_, address in answers]
+
+
+def look_up_names(
+    names: Collection[str], resolve: Callable[[str], list[str]], sleep: Callable[[float], None]
+) -> dict[str, NameLookup]:
+    """Look the names up concurrently with ``resolve``, and repeat each lookup that fails.
+
+    A lookup cannot be cancelled, so it is abandoned after its timeout. Its answer still counts if it arrives during a
+    later attempt.
+    """
+    attempts: dict[str, list[Future[list[str]]]] = {name: [] for name in names}
+    lookups = dict.fromkeys(names, NameLookup())
+    for number in range(LOOKUP_ATTEMPTS):
+        if not (unresolved := [name for name, lookup in lookups.items() if not lookup.addresses]):
+            break
+        sleep(LOOKUP_PAUSE_SECONDS if number else 0.0)
+        pool = ThreadPoolExecutor(len(unresolved), thread_name_prefix="lookups")
+        for name in unresolved:
+            attempts[name].append(pool.submit(resolve, name))
+        pool.shutdown(wait=False)
+        wait([attempts[name][-1] for name in unresolved], LOOKUP_TIMEOUT_SECONDS)
+        lookups |= {name: _summarize_attempts(attempts[name]) for name in unresolved}
+    return lookups
+
+
+def _summarize_attempts(attempts: Iterable[Future[list[str]]]) -> NameLookup:
+    """Return the addresses of the first attempt that has succeeded, or else the error of the last finished one."""
+    reason = "the resolver does not answer"
+    for attempt in filter(Future.done, attempts):
+        try:
+            return NameLookup(tuple(sorted({*attempt.result()})))
+        except socket.gaierror as error:
+            reason = error.strerror or str(error)
+    return NameLookup(error=reason)

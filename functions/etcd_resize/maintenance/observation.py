@@ -175,7 +175,7 @@ def add_comparison_and_history(stack: Stack, observed: Observations, *, store: b
             newest_snapshot=observed.snapshot,
         ),
     )
-    history = replace(history, divergences=comparison.divergences)
+    history = replace(history, divergences=comparison.divergences, names=previous.names)
     if store and history != previous:
         try:
             if not state_store.write_health_history(stack.prefix, history):

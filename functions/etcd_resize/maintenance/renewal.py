@@ -97,8 +97,8 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     if not state.members or state.deleting:
         return []
     if not state.settled and services.clock.time() - state.lock.started_at < CLUSTER_EVENT_TIMEOUT_SECONDS:
-        logger.info("%s is being updated, so certificate renewal is postponed for an hour", prefix)
-        return []
+        logger.info("%s may be changing its members, so the renewal is postponed for an hour", prefix)
+        return _renew_misnamed_certificates(stack, state)
     if not (authority := stack.authority):
         return []
     authority.ensure_function_credentials(renew=True)
@@ -116,6 +116,29 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     received = _send_certificates_and_crl(stack, authority.build_crl(), certificates)
     return [
         identity.name for identity in received if certificates[identity] != current_certificates[identity]
+    ]
+
+
+def _renew_misnamed_certificates(stack: Stack, state: State) -> list[str]:
+    """Renew only the certificates that lack their DNS names, and return the names of their members.
+
+    A rollback that has left its members as they were leaves the state unsettled, although no event is running. New
+    clients cannot wait an hour for that to become certain, so CloudFormation is asked instead.
+    """
+    authority, domain = stack.authority, stack.settings.domain
+    if not (authority and domain) or state.recovery.unfinished or not _is_domain_final(stack, state):
+        return []
+    current = _fetch_current_certificates(stack.services, (managed.identity for managed in state.members))
+    misnamed = {
+        identity: certificate
+        for identity, certificate in current.items()
+        if find_uncovered_names(certificate, identity.build_dns_names(domain))
+    }
+    certificates = _renew_certificates_if_due(authority, misnamed)
+    if not certificates or stack.state != state:
+        return []
+    return [
+        identity.name for identity in _send_certificates_and_crl(stack, authority.build_crl(), certificates)
     ]
 
 

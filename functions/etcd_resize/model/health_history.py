@@ -2,7 +2,7 @@
 
 etcd's counters only say how often something has happened since the process started. The history keeps their last
 values, so that the next check can tell what has happened recently. It also remembers the diverged members, so
-that they are not mistaken for dead ones after they have stopped.
+that they are not mistaken for dead ones after they have stopped, and since when the DNS names exist.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from etcd_resize.model.divergence import Divergence
+from etcd_resize.model.name_check import NameHistory
 
 PLANNED_RESTARTS_OBJECT_NAME = "planned-restarts.json"
 
@@ -47,6 +48,8 @@ class HealthHistory:
     divergences: tuple[Divergence, ...] = ()
     learners: Mapping[str, MemberHistory] = field(default_factory=dict)
     """The counters of each learner, by its hexadecimal ID. They explain a slow join, and never fire an alarm."""
+    names: NameHistory = field(default_factory=NameHistory)
+    """The history of the DNS names, which outlasts a recovery."""
 
     def get_divergences(self, cluster_id: int) -> tuple[Divergence, ...]:
         """Return the diverged members, unless a recovery has replaced the cluster since they were found."""

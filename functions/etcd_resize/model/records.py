@@ -86,6 +86,8 @@ class StackDescription:
     """The stack that this stack is nested in, or empty for a top-level stack."""
     parameters: Mapping[str, str] = field(default_factory=dict)
     tags: Mapping[str, str] = field(default_factory=dict)
+    outputs: Mapping[str, str] = field(default_factory=dict)
+    """The outputs. CloudFormation may omit them while the stack is changing, and after a failure."""
 
 
 def parse_stack_name(stack_id: str) -> str:

@@ -156,6 +156,11 @@ class HealthReport:
     managed: tuple[StoredMember, ...] = ()
     dns_names: tuple[MemberNames, ...] = ()
     """The members whose DNS records the stack manages, including those whose records it has failed to delete."""
+    serves_new_clients: bool | None = None
+    """Whether any name in ``ClientEndpoints`` leads to a member whose certificate is valid for it. ``state`` does not
+    depend on this, because no operation on the members does."""
+    misnamed_members: tuple[str, ...] = ()
+    """The names of the members whose certificates are not valid for their DNS names."""
     links: PeerLinks | None = None
     causes: tuple[Problem, ...] = ()
     """Why members are not healthy. Each cause has the name of its member."""

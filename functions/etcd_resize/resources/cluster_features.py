@@ -20,6 +20,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
 from etcd_resize.maintenance.member_logs import LogSaver
+from etcd_resize.maintenance.name_check import record_published_names
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
     rotate_certificate_authority,
@@ -98,10 +99,11 @@ def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollba
     """Return the attributes for CloudFormation, such as the endpoints and the members with outdated settings.
 
     The attributes come from the last completed reconciliation. This first renews the member certificates that
-    lack their DNS names.
+    lack their DNS names, and records the names for the health check.
     """
     stack = executor.stack
     obstacle = _add_dns_names_and_find_obstacle(executor, publisher, is_rollback=is_rollback)
+    record_published_names(stack, publisher.served_names)
     state = stack.state
     current_settings = {**dict(stack.settings.launch_settings), "Release": AGENT_VERSION}
     if stack.authority and not stack.settings.endpoints:

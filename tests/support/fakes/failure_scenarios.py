@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Problem
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -24,8 +25,9 @@ from etcd_resize.model.load import ClientLoad, CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
 from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.named_stack import NamedStack
 from tests.support.fakes.speedups import speed_up_fake_stacks
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stack import FakeStack, get_instance_public_key
 
 SECONDS_PER_DAY = 86400
 
@@ -101,6 +103,30 @@ class MonitoredStack(FakeStack):
         self.change_state(
             members=tuple(replace(member, **changes) if member.name == name else member for member in members)
         )
+
+
+class MonitoredNamedStack(MonitoredStack, NamedStack):
+    """A monitored stack with TLS and DNS names, whose output ``ClientEndpoints`` follows the resource ``Cluster``."""
+
+    def __init__(self, size: int = 3, **settings: str) -> None:
+        super().__init__(size, settings={"Tls": "on", **settings})
+
+    def reconcile(self, members: list[str]) -> None:
+        super().reconcile(members)
+        self.set_client_endpoints(self.response["Endpoints"])
+
+    def set_client_endpoints(self, endpoints: str) -> None:
+        self.stacks.stack = replace(self.stacks.stack, outputs={"ClientEndpoints": endpoints})
+
+    def misname_certificates(self, *numbers: int) -> None:
+        """Give these members valid certificates for the names of another domain."""
+        stored = json.loads(self.bucket.key_store["etcd/pki/authority"])
+        authority = pki.CaKeyPair(stored["certificate"], stored["key"])
+        for machine in self.machines.values():
+            if machine.identity.name in {f"etcd-{number}" for number in numbers}:
+                machine.certificate = pki.issue_member_certificate(
+                    authority, machine.identity, get_instance_public_key(), self.clock.now, "etcd.intrenal"
+                ).certificate
 
 
 def format_problems(problems: Iterable[Problem]) -> tuple[str, ...]:
@@ -214,8 +240,12 @@ def fail_last_update(world: MonitoredStack) -> None:
     world.stacks.stack = replace(world.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
 
 
+def disassociate_zone(world: MonitoredStack) -> None:
+    world.zone.is_associated = False
+
+
 ETCDCTL = "etcdctl --user root user"
-FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] = {
+FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[Any], object], str]] = {
     "nothing": (lambda _: None, ""),
     "dead": (lambda world: world.kill(2), "etcd-resize restart etcd-2"),
     "emptied": (lambda world: world.unmount_data(2), "etcd-resize replace etcd-2"),
@@ -250,6 +280,8 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
         "etcd-resize replace etcd-2",
     ),
     "certificate": (lambda world: world.set_certificate_lifetimes(29, 400, 400), "etcd-resize repair"),
+    "unresolved names": (disassociate_zone, ""),
+    "misnamed certificate": (lambda world: world.misname_certificates(2), "etcd-resize repair"),
     "client": (add_expiring_client_certificate, "etcd-resize client renew orders"),
     "uninformed": (miss_crl_delivery, "etcd-resize repair"),
     "no snapshot": (advance_three_days, "etcd-resize snapshot"),
@@ -281,7 +313,11 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
 @speed_up_fake_stacks()
 def build_scenario_report(scenario: str) -> dict[str, Any]:
     """Return the health function's response after a scenario, with healing enabled."""
-    world = MonitoredStack(settings={"Tls": "on"} if scenario in {"users", "client", "uninformed"} else {})
+    world = (
+        MonitoredNamedStack()
+        if scenario in {"unresolved names", "misnamed certificate"}
+        else MonitoredStack(settings={"Tls": "on"} if scenario in {"users", "client", "uninformed"} else {})
+    )
     parameters = {**world.stacks.stack.parameters, "HealAfterMinutes": "10"}
     world.stacks.stack = replace(world.stacks.stack, parameters=parameters)
     FAILURE_SCENARIOS[scenario][0](world)

@@ -77,13 +77,17 @@ class FakeHostedZone:
             value for key in records if key[:2] == (name, "A") for value in get_record_values(records[key])
         }
 
-    def can_resolve(self, name: str) -> bool:
-        """Look a name up as a resolver does that caches each miss."""
+    def resolve(self, name: str) -> set[str]:
+        """Return the addresses of a name as a resolver does that caches each miss."""
         served = sum(at + self.pending_seconds <= self.clock.monotonic() for at, _ in self.versions)
         if not (served and self.list_addresses(name, served - 1)):
             self.missed_names.append(name)
             self._misses_expire_at[name] = self.clock.monotonic() + self.negative_ttl_seconds
-        return self.clock.monotonic() >= self._misses_expire_at.get(name, -math.inf)
+        is_miss_cached = self.clock.monotonic() < self._misses_expire_at.get(name, -math.inf)
+        return self.list_addresses(name, served - 1) if served and not is_miss_cached else set()
+
+    def can_resolve(self, name: str) -> bool:
+        return bool(self.resolve(name))
 
 
 @dataclass
@@ -110,13 +114,21 @@ class FakeRoute53:
         return [ZoneSummary(zone_id, zone.name) for zone_id, zone in self.zones.items() if zone.is_associated]
 
     def can_resolve(self, name: str) -> bool:
-        """Look a name up in the most specific of the VPC's zones. The VPC's resolver asks no other zone."""
+        zone = self._find_answering_zone(name)
+        return bool(zone and zone.can_resolve(name))
+
+    def resolve(self, name: str) -> set[str]:
+        zone = self._find_answering_zone(name)
+        return zone.resolve(name) if zone else set()
+
+    def _find_answering_zone(self, name: str) -> FakeHostedZone | None:
+        """Return the most specific of the VPC's zones that contains a name. The VPC's resolver asks no other zone."""
         zones = [
             zone
             for zone in self.zones.values()
             if (zone.is_associated or zone.is_forwarded) and zone.contains(name)
         ]
-        return bool(zones) and max(zones, key=lambda zone: len(zone.name)).can_resolve(name)
+        return max(zones, key=lambda zone: len(zone.name), default=None)
 
 
 def _raise_aws_error(code: str) -> None:

@@ -9,6 +9,7 @@ import base64
 import gzip
 import itertools
 import re
+import socket
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
@@ -152,6 +153,7 @@ class FakeStack(FakeCloudFormation):
             self.check_urls_reachable,
             self.can_resolve,
             self.etcd.probe_ports,
+            self.resolve_name,
         )
         return Services(
             proxy=ProxyClient(create_invoker(lambda: inside), self.clock),
@@ -181,6 +183,12 @@ class FakeStack(FakeCloudFormation):
 
     def can_resolve(self, _: str) -> bool:
         return self.resolves_domain
+
+    def resolve_name(self, name: str) -> list[str]:
+        """Return the addresses of a name in the VPC, or raise the error with which ``getaddrinfo`` reports a miss."""
+        if not (self.resolves_domain and (addresses := self.route53.resolve(name))):
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return sorted(addresses)
 
     def fetch_newer_releases(self, _version: str) -> ArchiveChecksums:
         """Return the etcd releases that the fake GitHub has published."""

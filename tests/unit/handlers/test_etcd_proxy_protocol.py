@@ -80,6 +80,7 @@ class Environment:
             lambda _: None,
             lambda _: True,
             self.cluster.probe_ports,
+            lambda _: ["10.0.0.1"],
         )
         self.invocations: list[dict[str, Any]] = []
         self.client = ProxyClient(self._invoke, clock)
@@ -121,6 +122,7 @@ CALLS: dict[str, Callable[[Environment], object]] = {
     "upload_log": lambda env: env.client.upload_log(IDENTITY, "https://bucket/log", 3, None),
     "reach": lambda env: env.client.check_urls_reachable(["https://bucket/etcd"]),
     "resolves": lambda env: env.client.can_resolve("etcd.internal"),
+    "resolve_names": lambda env: env.client.resolve_names(["etcd.internal"]),
     "view": lambda env: env.gateway.view(),
     "view with a wrong password": view_with_wrong_password,
     "look": lambda env: env.gateway.view_with_statuses([IDENTITY]),

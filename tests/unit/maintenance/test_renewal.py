@@ -348,8 +348,11 @@ def test_renewal_without_the_stack_status_changes_names_only_an_hour_after_the_s
     assert list_certificate_domains(world) == [OTHER_DOMAIN, OTHER_DOMAIN]
 
 
-def test_hourly_run_renews_a_certificate_that_does_not_fit_the_names() -> None:
+@pytest.mark.parametrize("is_settled", [True, False], ids=["after an update", "after an incomplete rollback"])
+def test_hourly_run_renews_a_certificate_that_does_not_fit_the_names(*, is_settled: bool) -> None:
     world = create_named_cluster()
+    state, version = world.bucket.states[STATE_PREFIX]
+    world.bucket.states[STATE_PREFIX] = replace(state, settled=is_settled), version
     install_certificate_for_other_domain(world)
     assert renew_certificates_of_all_stacks(world.create_services()) == {STATE_PREFIX: "etcd-1"}
     assert list_certificate_domains(world) == [DOMAIN, DOMAIN]

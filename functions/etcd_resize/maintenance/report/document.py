@@ -54,6 +54,8 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
             for managed in state.members
         ),
         dns_names=state.dns_names,
+        serves_new_clients=report.names.serves_new_clients,
+        misnamed_members=report.names.misnamed_members,
         links=observed.links,
         causes=tuple(observed.causes),
         evidence={member.name: collect_figures(member) for member in observed.evidence},

@@ -129,8 +129,17 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
     yield Metric("SnapshotUnchecked", "Count", float(bool(is_unchecked)))
     yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))
     yield Metric("RefreshFailed", "Count", float(bool(report.refreshing and report.refreshing.alarm)))
-    if Topic.DNS not in observed.unknown:
-        yield Metric("DnsFailed", "Count", float(bool(observed.dns_problem)))
+    if (has_failed := _has_dns_failed(report)) is not None:
+        yield Metric("DnsFailed", "Count", float(has_failed))
+
+
+def _has_dns_failed(report: HealthCheck) -> bool | None:
+    """Return whether the last publication has failed or no name serves a new client, or None if that is unknown."""
+    observed, serves_new_clients = report.observed, report.names.serves_new_clients
+    if observed.dns_problem or serves_new_clients is False:
+        return True
+    is_unknown = Topic.DNS in observed.unknown or (observed.state.dns_names and serves_new_clients is None)
+    return None if is_unknown else False
 
 
 def _build_member_metrics(member: ReportedMember) -> Iterator[Metric]:

@@ -21,11 +21,18 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
-from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
+from etcd_resize.model.records import (
+    ManagedMember,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
+    StackDescription,
+    State,
+)
 from etcd_resize.model.report import ReportedMember
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.comparison import Comparison
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_evidence
+from etcd_resize.planning.health.names import NameEvidence, NameVerdict
 
 DAY_SECONDS = 86400.0
 
@@ -39,6 +46,7 @@ class Topic(StrEnum):
     SNAPSHOT_COPY = "the age of the newest copy of a snapshot"
     FUNCTION_CERTIFICATE = "the expiry of the function's certificate"
     DNS = "the result of the last change of the DNS records"
+    NAMES = "whether new clients can connect by name"
     LIVE_DATA = "the size of the current keys"
     HISTORY = "the history of the health checks"
 
@@ -111,6 +119,10 @@ class Observations:
     """The settings with which a new member could not join, and the notices about its options."""
     dns_problem: str = ""
     """Why the last publication of the voters' addresses has failed, or empty if it has succeeded."""
+    names: NameEvidence | None = None
+    """What is known about the DNS names, or None if the stack has none, or may be changing them."""
+    deployed: StackDescription | None = None
+    """CloudFormation's description of the stack, or None if it is unknown."""
     size: int = 0
     """The value of ClusterSize. It is 0 during an update or if it is unknown, and then the last reconciled list of
     members counts."""
@@ -214,6 +226,8 @@ class HealthCheck:
     """The current problems, with the most severe one first."""
     warnings: tuple[Problem, ...]
     """The problems that will arise unless something is done."""
+    names: NameVerdict = field(default_factory=NameVerdict)
+    """What a new client sees. Its findings are among those above, but never change ``state``."""
     healing: AutomationStatus | None = None
     refreshing: AutomationStatus | None = None
     """The status of healing and of refreshing. Each is None if that feature is turned off."""

@@ -36,6 +36,7 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.causes import find_partition
+from etcd_resize.planning.health.names import NameVerdict, judge_names
 from etcd_resize.planning.replacement.refresh import is_newer_image
 
 _DATA_GONE_PROBLEM = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
@@ -70,7 +71,8 @@ def build_report(observed: Observations) -> HealthCheck:
     is_serving = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not is_serving else DEGRADED if problems else HEALTHY
     snapshot_age_ratio = compute_snapshot_age_ratio(observed)
-    warnings = (*observed.comparison.warnings, *find_warnings(members, observed))
+    names = _judge_names(observed)
+    warnings = (*observed.comparison.warnings, *names.warnings, *find_warnings(members, observed))
     return HealthCheck(
         observed,
         verdict,
@@ -80,9 +82,25 @@ def build_report(observed: Observations) -> HealthCheck:
         unexpected,
         missing_members,
         snapshot_age_ratio,
-        (*problems,),
+        (*problems, *names.problems),
         warnings,
+        names,
     )
+
+
+def _judge_names(observed: Observations) -> NameVerdict:
+    """Return what a new client sees. The stored members count even if the cluster does not respond."""
+    if not observed.names:
+        return NameVerdict()
+    listed = observed.view.members if observed.view else ()
+    members = {host: member.name for member in listed for host in member.hosts}
+    members |= {managed.identity.address: managed.name for managed in observed.state.members}
+    certificates = {
+        identity: status.certificate
+        for identity, status in observed.instance_statuses.items()
+        if identity.tls
+    }
+    return judge_names(observed.names, members, certificates, observed.now, has_member_list=bool(listed))
 
 
 def _build_member_entry(member: Member, observed: Observations, view: ClusterView) -> ReportedMember:

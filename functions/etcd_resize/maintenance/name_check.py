@@ -1,0 +1,125 @@
+"""Observe the cluster's DNS names as a new client sees them, for the health report.
+
+Resolvers cache a miss for minutes, so a name is looked up only if Route 53 lists its records, and has had the time to
+serve them. The history remembers when each name has appeared. ``planning.health.names`` makes the decisions.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from dataclasses import replace
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, Refused
+from etcd_resize.maintenance.report.results import Observations, Topic
+from etcd_resize.model.name_check import NameHistory
+from etcd_resize.planning.health import names
+
+TIMEOUT_SECONDS = 12.0
+"""How long the health report waits for Route 53 and for the lookups, counted from the start of the check."""
+
+logger = logging.getLogger(__name__)
+
+
+class NameCheck:
+    """One check of the names. It runs in the background while the members are tested, and never raises an error."""
+
+    def __init__(self, stack: Stack, observed: Observations) -> None:
+        """Start the check, unless the stack has no names for its clients, or may be changing them."""
+        self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
+        self._deadline = self._clock.monotonic() + TIMEOUT_SECONDS
+        self._evidence = names.select_names_to_check(
+            observed.state, observed.deployed, stack.settings.domain, observed.now
+        )
+        """The evidence so far. The background task replaces it after each step."""
+        self._previous, self._failure, self._task = NameHistory(), "", None
+        if not (self._evidence and self._evidence.endpoint_names):
+            return
+        try:
+            # The bucket's client remembers the version of each object, so only this thread may use it.
+            self._previous = stack.services.state_store.read_health_history(stack.prefix).names
+        except Refused as error:
+            self._failure = error.problem.text
+            return
+        evidence = self._evidence = replace(self._evidence, history=self._previous)
+        self._task = stack.services.run_in_background(lambda: self._observe(evidence))
+
+    def _observe(self, evidence: names.NameEvidence) -> None:
+        """List the records, and look up the names that Route 53 serves."""
+        try:
+            evidence = self._evidence = self._add_records(evidence)
+            served = names.select_names_to_look_up(evidence, self._clock.time())
+            # Lambda resumes an abandoned task in a later invocation, when its list of records is outdated.
+            if served and self._clock.monotonic() < self._deadline:
+                self._evidence = names.add_lookups(evidence, self._stack.services.proxy.resolve_names(served))
+        except EtcdResizeError as error:
+            self._failure = error.problem.text
+        except Exception as bug:  # The health report must not depend on this check.
+            logger.exception("the check of the names has failed")
+            self._failure = f"the check has a bug: {type(bug).__name__}"
+
+    def _add_records(self, evidence: names.NameEvidence) -> names.NameEvidence:
+        zone = self._stack.services.open_hosted_zone(self._state.dns_names[0].zone)
+        try:
+            records = zone.list_records(evidence.domain)
+        except Refused as error:
+            if get_error_code(error) != ZONE_NOT_FOUND_CODE:
+                raise
+            records, evidence = [], replace(evidence, is_zone_deleted=True)
+        return names.add_records(evidence, self._state, records, self._clock.time())
+
+    def finish(self, observed: Observations) -> Observations:
+        """Wait for the check, store its history, and return a copy of the observations with its evidence.
+
+        The history is stored even by a check on demand. ``repair`` writes a missing record right after such a check,
+        and the next check must know that this record is new.
+        """
+        try:
+            if self._task:
+                self._task.result(max(0.0, self._deadline - self._clock.monotonic()))
+            failure = self._failure
+        except TimeoutError:
+            failure = f"Route 53 or the proxy function has not answered within {TIMEOUT_SECONDS:.0f} s"
+        if (evidence := self._evidence) and self._task:
+            _store_history(self._stack, self._previous, evidence.history)
+        observed = replace(observed, names=evidence)
+        return observed.with_unknown(Topic.NAMES, failure) if failure else observed
+
+
+def record_published_names(stack: Stack, served_names: Collection[str]) -> None:
+    """Tell the health check which names an event of ``Cluster`` has left, so that it can judge them at once.
+
+    ``served_names`` are those that Route 53 is known to serve. They are empty unless one of them has resolved in the
+    VPC. Every other name may have been deleted and created again since the last health check, so it counts as new.
+    """
+    state, now = stack.state, stack.services.clock.time()
+    if not state.dns_names:
+        return
+    zone, domain = state.dns_names[0].place
+    try:
+        previous = stack.services.state_store.read_health_history(stack.prefix).names
+    except Refused as error:
+        logger.warning("cannot read the history of the names: %s", error)
+        return
+    history = replace(
+        previous,
+        listed={name: entry for name, entry in previous.listed.items() if name in served_names},
+        resolved_domain=domain if served_names else previous.resolved_domain,
+    )
+    addresses = names.list_expected_addresses(state, domain)
+    _store_history(stack, previous, names.update_listed_names(history, zone, addresses, now, served_names))
+
+
+def _store_history(stack: Stack, previous: NameHistory, history: NameHistory) -> None:
+    """Store the history of the names, unless another function has replaced ``previous``. A failure is only logged."""
+    if history == previous:
+        return
+    store = stack.services.state_store
+    try:
+        if (stored := store.read_health_history(stack.prefix)).names == previous:
+            store.write_health_history(stack.prefix, replace(stored, names=history))
+    except Refused as error:
+        logger.warning("cannot store the history of the names: %s", error)
