@@ -85,9 +85,13 @@ def format_member_table(report: HealthReport, instances: Collection[MemberInstan
     """Return the lines of a table with one row for each member, and for each instance that has no member."""
     rows = [("member", "", "etcd", "database", "image", "zone", "address", "instance")]
     by_address = {instance.address or instance.id: instance for instance in instances}
-    for member in sorted(report.members, key=lambda member: member.name):
-        instance = by_address.pop(member.address, None)
-        name = member.name or (instance.member if instance else member.id)
+
+    def get_name(member: ReportedMember) -> str:
+        instance = by_address.get(member.address)
+        return member.name or (instance.member if instance else member.id)
+
+    for member in sorted(report.members, key=get_name):
+        name, instance = get_name(member), by_address.pop(member.address, None)
         rows.append(
             (
                 format_name(name),
@@ -122,8 +126,10 @@ def _format_instance_cell(instance: MemberInstance) -> str:
 def _format_member_cells(member: ReportedMember) -> tuple[str, str, str, str]:
     """Return the table cells for a member's role, etcd version, database size and image."""
     role = "leader" if member.leader else "learner" if member.learner else "healthy"
+    # A member has no name until it has received the cluster's data.
+    condition = "joining" if member.learner and not member.name else "NOT HEALTHY"
     return (
-        role if member.healthy else "NOT HEALTHY",
+        role if member.healthy else condition,
         member.version or "?",
         _format_database_size(member),
         _format_image_age(member),

@@ -88,11 +88,8 @@ def test_joining_member_is_no_problem_and_is_named_after_its_instance() -> None:
         MemberInstance("etcd-1", "10.0.0.5", "i-1", "running"),
         MemberInstance("etcd-2", "10.0.0.6", "i-2", "running"),
     ]
-    assert {line.split()[0] for line in summary.format_member_table(parse_report(changing), instances)} == {
-        "member",
-        "etcd-1",
-        "etcd-2",
-    }
+    _, *lines = summary.format_member_table(parse_report(changing), instances)
+    assert [line.split()[:2] for line in lines] == [["etcd-1", "leader"], ["etcd-2", "joining"]]
 
 
 @pytest.mark.parametrize("outputs", [{}, {"Outdated": "none"}, {"Outdated": "etcd-1 (InstanceType)"}])
