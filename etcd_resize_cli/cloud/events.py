@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from itertools import chain, pairwise
 from typing import Any
 
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
@@ -21,9 +23,51 @@ StackEvent = Mapping[str, Any]
 
 def is_operation_start(event: StackEvent) -> bool:
     """Return whether the event is the first one of a create, update, delete or import of the whole stack."""
-    return event["PhysicalResourceId"] == event["StackId"] and bool(
-        OPERATION_START_PATTERN.fullmatch(event["ResourceStatus"])
-    )
+    return is_stack_event(event) and bool(OPERATION_START_PATTERN.fullmatch(event["ResourceStatus"]))
+
+
+def is_stack_event(event: StackEvent) -> bool:
+    """Return whether the event reports the status of the stack itself, and not that of one of its resources."""
+    return bool(event["PhysicalResourceId"] == event["StackId"])
+
+
+def find_operation_status(statuses: Iterable[str]) -> str:
+    """Return the status of the first operation that starts in a series of a stack's statuses, oldest first.
+
+    The statuses of earlier and later operations are ignored. The result is empty if no operation starts.
+    """
+    operation_status = ""
+    for status in statuses:
+        # ContinueUpdateRollback and RollbackStack start with a rollback.
+        if (
+            operation_status
+            or OPERATION_START_PATTERN.fullmatch(status)
+            or status == "UPDATE_ROLLBACK_IN_PROGRESS"
+        ):
+            operation_status = status
+            if not status.endswith("_IN_PROGRESS"):
+                break
+    return operation_status
+
+
+def is_description_outdated(status: str, updated_at: datetime | None, events: Iterable[StackEvent]) -> bool:
+    """Return whether the latest ``events`` of the stack itself, newest first, contradict its description.
+
+    ``status`` and ``updated_at`` are from that description. Two updates can end in the same status, so a current
+    description must also be newer than the event before the last update.
+    """
+    remaining = iter(events)
+    newest = next(remaining, None)
+    if newest is None or (updated_at and updated_at > newest["Timestamp"]):
+        return False
+    if status != newest["ResourceStatus"]:
+        return True
+    for event, earlier in pairwise(chain([newest], remaining)):
+        if event["ResourceStatus"] == "UPDATE_IN_PROGRESS" and not earlier["ResourceStatus"].endswith(
+            "_IN_PROGRESS"
+        ):
+            return not updated_at or updated_at <= earlier["Timestamp"]
+    return False
 
 
 def filter_root_cause_failure_events(events: Iterable[StackEvent]) -> Iterator[StackEvent]:

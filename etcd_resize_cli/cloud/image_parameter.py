@@ -66,15 +66,8 @@ def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParam
         return None
     with denials.skip_on_error("check the image"):
         if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
-            return DeletedParameter(name, _read_last_resolved_image_id(account, stack))
+            return DeletedParameter(name, stack.resolved_parameters.get(IMAGE_ID, ""))
     return None
-
-
-def _read_last_resolved_image_id(account: Account, stack: Stack) -> str:
-    """Return the AMI ID to which CloudFormation last resolved ``ImageId``, or an empty string."""
-    (described,) = account.client("cloudformation").describe_stacks(StackName=stack.id)["Stacks"]
-    values = {entry["ParameterKey"]: entry.get("ResolvedValue") for entry in described.get("Parameters", ())}
-    return str(values.get(IMAGE_ID) or "")
 
 
 def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:

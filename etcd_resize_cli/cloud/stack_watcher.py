@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from datetime import UTC, datetime
+from itertools import takewhile
 from typing import TypeVar
 
 from rich.console import Console
@@ -18,10 +19,12 @@ from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
-from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.cloud.stacks import Stack, describe_stack
+from etcd_resize_cli.errors import CommandError
 
 POLL_INTERVAL_SECONDS = 2.0
 OPERATION_START_TIMEOUT_SECONDS = 60.0
+"""How long the stack may rest before the wait ends without a final event. No outdated answer is that old."""
 DELETED_STATUS = "DELETE_COMPLETE"
 PROGRESS_PURPOSE = "show all of the progress"
 
@@ -29,44 +32,71 @@ Result = TypeVar("Result")
 
 
 class StackWatcher:
-    """A printer of the stack events and provider function steps that occur after the watcher is created."""
+    """A printer of the stack events and provider function steps that occur after the watcher is created.
 
-    def __init__(self, account: Account, stack: Stack, console: Console) -> None:
-        self._account, self._stack, self._console = account, stack, console
+    Create it just before you start an operation. Without a console, it only waits.
+    """
+
+    def __init__(self, account: Account, stack: Stack, console: Console | None = None) -> None:
+        self._account, self._stack, self._console = account, stack, console or Console(quiet=True)
+        self._shows_steps = console is not None
         self._start_time = time.time()
         newest = next(iter_stack_events(account.client("cloudformation"), stack.id), None)
         since = newest["Timestamp"] if newest else datetime.fromtimestamp(0, UTC)
         self._followed_stacks = {stack.id: since}
         """The time from which events are shown, by the ID of the stack and of each nested stack that changes."""
         self._seen_event_ids = {newest["EventId"]} if newest else set()
-        self._has_operation_started = False
-        """Whether CloudFormation has started the operation. Until then, the stack still shows its previous status."""
+        # A request to delete a stack joins a deletion that is in progress.
+        self._statuses = [stack.status] if stack.status == "DELETE_IN_PROGRESS" else []
+        """The statuses of the stack in its new events, oldest first."""
         self._wait_reason = ""
 
     def wait_for_completion(self, cleanup_timeout: float = math.inf) -> str:
-        """Print progress until the stack operation has finished, and return the final status of the stack.
+        """Print progress until the next stack operation has finished, and return the status in which it has ended.
 
-        If the cleanup after a successful update takes longer than ``cleanup_timeout`` seconds, return its status.
+        That status comes from the operation's events, because DescribeStacks can still show the previous operation, or
+        already the next one. If the cleanup after a successful update takes longer than ``cleanup_timeout`` seconds,
+        return its status. Raise CommandError if no operation starts.
         """
-        cleanup_deadline = math.inf
+        cleanup_deadline, resting_since = math.inf, 0.0
         with self._console.status(self._stack.name) as spinner:
             while True:
-                stack = find_stack(self._account, self._stack.id)
-                status = stack.status if stack else DELETED_STATUS
-                self._stack = stack or self._stack  # A new stack initially has no parameters.
-                self._print_new_progress(is_rolling_back="ROLLBACK" in status)
-                seconds = time.time() - self._start_time
+                previous_status = self._stack.status
+                # A new stack initially has no parameters.
+                self._stack = describe_stack(self._account, self._stack.id) or self._stack
+                self._print_new_progress()
+                status, seconds = events.find_operation_status(self._statuses), time.time() - self._start_time
+                if self._stack.is_changing or self._stack.status != previous_status:
+                    resting_since = seconds
                 if status == UPDATE_CLEANUP_STATUS:
                     cleanup_deadline = min(cleanup_deadline, seconds + cleanup_timeout)
-                if not stack or (
-                    (not stack.is_changing or seconds > cleanup_deadline)
-                    and (self._has_operation_started or seconds > OPERATION_START_TIMEOUT_SECONDS)
+                if (status and not status.endswith("_IN_PROGRESS")) or seconds > cleanup_deadline:
+                    break
+                if (
+                    self._stack.status == DELETED_STATUS
+                    or seconds - resting_since > OPERATION_START_TIMEOUT_SECONDS
                 ):
-                    self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")
-                    return status
+                    status = self._get_status_without_final_event()
+                    break
                 wait_text = f": {self._wait_reason}" if self._wait_reason else ""
-                spinner.update(f"{self._stack.name}: {status}, {seconds:.0f} s{wait_text}")
+                spinner.update(f"{self._stack.name}: {status or 'starting'}, {seconds:.0f} s{wait_text}")
                 time.sleep(POLL_INTERVAL_SECONDS)
+        self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")
+        return status
+
+    def _get_status_without_final_event(self) -> str:
+        """Return the status in which the stack rests. Raise CommandError if nothing shows that an operation has run."""
+        stack = self._stack
+        if not (
+            events.find_operation_status(self._statuses)
+            or stack.status == DELETED_STATUS
+            or (stack.updated_at and stack.updated_at > self._followed_stacks[stack.id])
+        ):
+            raise CommandError(
+                f"CloudFormation shows no sign that it has started to change {stack.name}, which is in {stack.status}:"
+                " run etcd-resize why, and try again"
+            )
+        return stack.status
 
     def run_with_progress(self, call: Callable[[], Result]) -> Result:
         """Run ``call`` in a thread, and return its result.
@@ -85,45 +115,53 @@ class StackWatcher:
         threading.Thread(target=run, daemon=True).start()
         with self._console.status(self._stack.name) as spinner:
             while wait([future], POLL_INTERVAL_SECONDS).not_done:
-                self._print_new_progress(is_rolling_back=False)
+                self._print_new_progress()
                 spinner.update(
                     f"{self._stack.name}, {time.time() - self._start_time:.0f} s: {self._wait_reason}"
                 )
-        self._print_new_progress(is_rolling_back=False)
+        self._print_new_progress()
         return future.result()
 
-    def _print_new_progress(self, *, is_rolling_back: bool) -> None:
+    def _print_new_progress(self) -> None:
         """Print the new stack events and the new steps in the provider Lambda function's log, oldest first."""
-        event_lines: list[tuple[datetime, str]] = []
+        lines: list[tuple[datetime, str]] = []
         with denials.skip_on_error(PROGRESS_PURPOSE):
-            event_lines += (
-                (
-                    event["Timestamp"],
-                    events.format_event(event, self._stack.cluster_name, is_rolling_back=is_rolling_back),
-                )
-                for stack in list(self._followed_stacks)
-                for event in self._iter_new_events_and_track_nested_stacks(stack)
-            )
-        for timestamp, text in sorted(
-            [*reversed(event_lines), *self._read_new_steps_from_provider_log()], key=lambda entry: entry[0]
-        ):
+            for stack in list(self._followed_stacks):
+                for event in self._fetch_new_events(stack):
+                    self._track_status_and_nested_stacks(stack, event)
+                    is_rolling_back = any("ROLLBACK" in status for status in self._statuses[-1:])
+                    text = events.format_event(
+                        event, self._stack.cluster_name, is_rolling_back=is_rolling_back
+                    )
+                    lines.append((event["Timestamp"], text))
+        if self._shows_steps:
+            lines += self._read_new_steps_from_provider_log()
+        for timestamp, text in sorted(lines, key=lambda entry: entry[0]):
             if text:
                 self._console.print(f"  {timestamp.astimezone():%H:%M:%S}  {text}")
 
-    def _iter_new_events_and_track_nested_stacks(self, stack: str) -> Iterator[events.StackEvent]:
-        """Yield the events of a stack that were not yielded before, newest first.
+    def _fetch_new_events(self, stack: str) -> list[events.StackEvent]:
+        """Return the events of a stack that were not returned before, oldest first."""
 
-        Also add the nested stacks in these events to the followed stacks, and note when the operation has started.
-        """
-        for event in iter_stack_events(self._account.client("cloudformation"), stack):
-            if event["Timestamp"] < self._followed_stacks[stack] or event["EventId"] in self._seen_event_ids:
-                break
-            self._seen_event_ids.add(event["EventId"])
-            self._has_operation_started |= stack == self._stack.id and events.is_operation_start(event)
-            child = event["PhysicalResourceId"]
-            if event["ResourceType"] == events.STACK_RESOURCE_TYPE and child and child != event["StackId"]:
-                self._followed_stacks.setdefault(child, event["Timestamp"])
-            yield event
+        def is_new(event: events.StackEvent) -> bool:
+            return (
+                event["Timestamp"] >= self._followed_stacks[stack]
+                and event["EventId"] not in self._seen_event_ids
+            )
+
+        # Read all pages first, so that an error on a later page loses no event.
+        new_events = list(takewhile(is_new, iter_stack_events(self._account.client("cloudformation"), stack)))
+        self._seen_event_ids.update(event["EventId"] for event in new_events)
+        return new_events[::-1]
+
+    def _track_status_and_nested_stacks(self, stack: str, event: events.StackEvent) -> None:
+        """Record a new status of the watched stack, or follow the nested stack that an event names."""
+        if events.is_stack_event(event):
+            # An event with a detailed status is an intermediate result, like a failed validation before its rollback.
+            if stack == self._stack.id and not event.get("DetailedStatus"):
+                self._statuses.append(event["ResourceStatus"])
+        elif event["ResourceType"] == events.STACK_RESOURCE_TYPE and event["PhysicalResourceId"]:
+            self._followed_stacks.setdefault(event["PhysicalResourceId"], event["Timestamp"])
 
     def _read_new_steps_from_provider_log(self) -> list[tuple[datetime, str]]:
         """Return the time and text of each new step in the CloudWatch log of the provider Lambda function.

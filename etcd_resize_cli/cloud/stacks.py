@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
+from itertools import takewhile
 from typing import Any
 
 import yaml
@@ -15,16 +16,17 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize import errors
 from etcd_resize.aws import is_outage_error, paginate, parse_stack_parameters
-from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create
+from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import (
     HealthReport,
 )
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
 
@@ -36,12 +38,22 @@ INCOMPLETE_STATUSES = {"CREATE_FAILED", "DELETE_FAILED"}
 """The statuses of a stack that can only be deleted, and whose members may still have data."""
 ROLLBACK_FAILED_STATUS = "UPDATE_ROLLBACK_FAILED"
 """The status of a stack that accepts no update until its failed rollback has been completed."""
+UPDATE_FAILED_STATUS = "UPDATE_FAILED"
+"""The status of a stack whose update has failed with its rollback disabled. AWS refuses an ordinary update then."""
+UNCREATED_STATUSES = {REVIEW_STATUS, "CREATE_IN_PROGRESS", "ROLLBACK_IN_PROGRESS", *NEVER_CREATED_STATUSES}
+"""The statuses of a stack whose creation has not ended, or is rolled back. Such a stack never had outputs."""
 CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
 """The resource type that identifies a stack as an etcd cluster."""
 STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
 """The settings of a stack other than its parameters. An update preserves them."""
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
 """The pauses before the retries of an invocation that only reads."""
+MAX_DESCRIPTION_AGE_SECONDS = 45.0
+"""How long DescribeStacks may give outdated answers. Users have seen 30 seconds."""
+DESCRIPTION_RETRY_SECONDS = 1.0
+CONFIRMATION_PURPOSE = "confirm the stack's status"
+RECENT_EVENT_SECONDS = 300.0
+"""The maximum age of the events with which a description is compared. It allows for an inaccurate local clock."""
 
 
 @dataclass(frozen=True)
@@ -53,12 +65,20 @@ class Stack:
     status: str
     parameters: Mapping[str, str]
     outputs: Mapping[str, str]
+    """The outputs. If CloudFormation omits them, these are ``DerivedOutputs``, in which a missing one is unknown."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The options from ``STACK_OPTION_NAMES`` that are set on the stack."""
     has_termination_protection: bool = False
     """Whether termination protection is enabled, so that AWS refuses to delete the stack."""
     created_at: float = 0.0
     """The time of the stack's creation, in seconds since the epoch."""
+    updated_at: datetime | None = None
+    """The time of the stack's last update, or None if it was never updated."""
+    resolved_parameters: Mapping[str, str] = field(default_factory=dict)
+    """The values that CloudFormation has read from SSM, by the name of the stack's parameter."""
+    is_nested: bool = False
+    is_express: bool = False
+    """Whether the last deployment has used CloudFormation's express mode."""
 
     @property
     def is_changing(self) -> bool:
@@ -73,7 +93,17 @@ class Stack:
     @property
     def has_cluster(self) -> bool:
         """Return whether the creation of the stack has finished and its deletion is not in progress."""
-        return bool(self.outputs) and self.status != "DELETE_IN_PROGRESS"
+        return self.status not in {
+            *UNCREATED_STATUSES,
+            "CREATE_FAILED",
+            "DELETE_IN_PROGRESS",
+            "DELETE_COMPLETE",
+        }
+
+    @property
+    def lacks_outputs(self) -> bool:
+        """Return whether CloudFormation has omitted the outputs of a stack that was created."""
+        return self.has_cluster and isinstance(self.outputs, DerivedOutputs)
 
     @property
     def cluster_name(self) -> str:
@@ -95,7 +125,12 @@ class Stack:
         Use this only for outputs that all releases since 0.3 have.
         """
         if name not in self.outputs or self.status in NEVER_CREATED_STATUSES:
-            require_updatable(self)  # This raises a more helpful error for an incomplete stack.
+            if self.lacks_outputs:
+                raise CommandError(
+                    f"CloudFormation shows no outputs for the stack {self.name} in {self.status}, and its output"
+                    f" {name} cannot be found in another way: run etcd-resize status"
+                )
+            require_operable(self)  # This raises a more helpful error for an incomplete stack.
             raise CommandError(
                 f"the stack {self.name} has no output {name}, and is in {self.status}. If it runs an earlier"
                 " release, run etcd-resize deploy first"
@@ -114,22 +149,53 @@ def build_never_created_error(name: str) -> CommandError:
 def find_stack(account: Account, name: str) -> Stack | None:
     """Return the stack with this name or ID, or None if it does not exist.
 
-    A stack that has only a change set is returned too, with the status ``REVIEW_STATUS``.
+    DescribeStacks is eventually consistent, so the call is repeated while the stack's events contradict its answer. A
+    stack that has only a change set is returned too, with the status ``REVIEW_STATUS``.
     """
+    deadline = time.monotonic() + MAX_DESCRIPTION_AGE_SECONDS
+    while (stack := describe_stack(account, name)) and _is_outdated(account, stack):
+        if time.monotonic() >= deadline:
+            denials.record_failure(
+                CONFIRMATION_PURPOSE, CommandError(f"its events contradict {stack.status}")
+            )
+            break
+        time.sleep(DESCRIPTION_RETRY_SECONDS)
+    return stack
+
+
+def describe_stack(account: Account, name: str) -> Stack | None:
+    """Return one answer of DescribeStacks, which may be outdated, or None if the stack does not exist."""
     try:
-        return _parse_stack_description(
-            account.client("cloudformation").describe_stacks(StackName=name)["Stacks"][0]
-        )
+        (description, *_) = account.client("cloudformation").describe_stacks(StackName=name)["Stacks"]
     except ClientError as error:
         if "does not exist" in str(error):
             return None
         raise
+    return _parse_stack_description(account, description)
+
+
+def _is_outdated(account: Account, stack: Stack) -> bool:
+    """Return whether recent events contradict the description of a top-level stack.
+
+    Nested stacks are not checked, because CloudFormation would throttle the additional calls.
+    """
+    if stack.is_nested:
+        return False
+    with denials.skip_on_error(CONFIRMATION_PURPOSE, warn_if_denied=False):
+        since = time.time() - RECENT_EVENT_SECONDS
+        all_events = iter_stack_events(account.client("cloudformation"), stack.id)
+        recent = takewhile(lambda event: event["Timestamp"].timestamp() > since, all_events)
+        return events.is_description_outdated(
+            stack.status, stack.updated_at, filter(events.is_stack_event, recent)
+        )
+    return False
 
 
 def list_stacks(account: Account) -> Iterator[Stack]:
     """Iterate over all stacks of the region, including nested ones, except those that have only a change set."""
     described = paginate(account.client("cloudformation"), "describe_stacks", "Stacks")
-    return (stack for stack in map(_parse_stack_description, described) if stack.status != REVIEW_STATUS)
+    stacks = (_parse_stack_description(account, description) for description in described)
+    return (stack for stack in stacks if stack.status != REVIEW_STATUS)
 
 
 def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
@@ -139,7 +205,7 @@ def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
     """
     failed = next(
         map(
-            _parse_stack_description,
+            partial(_parse_stack_description, account),
             iter_deleted_stacks_that_failed_to_create(account.client("cloudformation"), name),
         ),
         None,
@@ -148,16 +214,37 @@ def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
     return failed if failed and "ClusterSize" in failed.parameters else None
 
 
-def _parse_stack_description(description: Mapping[str, Any]) -> Stack:
-    return Stack(
-        description["StackName"],
+def _parse_stack_description(account: Account, description: Mapping[str, Any]) -> Stack:
+    """Convert a description from DescribeStacks. If it has no outputs, they are derived when they are used."""
+    stack_id, status, parameters = (
         description["StackId"],
         description["StackStatus"],
         parse_stack_parameters(description),
-        {output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])},
+    )
+    outputs: Mapping[str, str] = {
+        output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])
+    }
+    if not outputs and status not in UNCREATED_STATUSES:
+        outputs = DerivedOutputs(
+            account, stack_id, parameters, partial(fetch_processed_template, account, stack_id)
+        )
+    return Stack(
+        description["StackName"],
+        stack_id,
+        status,
+        parameters,
+        outputs,
         {name: description[name] for name in STACK_OPTION_NAMES if description.get(name)},
         description.get("EnableTerminationProtection", False),
         description["CreationTime"].timestamp() if "CreationTime" in description else 0.0,
+        updated_at=description.get("LastUpdatedTime"),
+        resolved_parameters={
+            parameter["ParameterKey"]: parameter["ResolvedValue"]
+            for parameter in description.get("Parameters", ())
+            if "ResolvedValue" in parameter
+        },
+        is_nested="ParentId" in description,
+        is_express=description.get("DeploymentConfig", {}).get("Mode") == "EXPRESS",
     )
 
 
@@ -202,6 +289,28 @@ def describe_missing_stack(account: Account, name: str) -> str:
 
 def require_updatable(stack: Stack) -> Stack:
     """Return the stack if its status allows an update, and raise CommandError with a remedy otherwise."""
+    if advice := describe_disabled_rollback(stack):
+        raise CommandError(f"the stack {stack.name} is in {stack.status}, and accepts no update. {advice}")
+    return require_operable(stack)
+
+
+def describe_disabled_rollback(stack: Stack) -> str:
+    """Return the way out for a stack whose update has failed without a rollback, or else an empty string."""
+    if stack.status != UPDATE_FAILED_STATUS:
+        return ""
+    remedy = (
+        "AWS cannot roll back express mode, so undo your change, and run sam deploy --express"
+        if stack.is_express
+        else f"To roll it back, run aws cloudformation rollback-stack --stack-name {stack.name}"
+    )
+    return f"The last update had its rollback disabled, so it is half done. {remedy}"
+
+
+def require_operable(stack: Stack) -> Stack:
+    """Return the stack if it has a cluster that CloudFormation is not changing, and raise CommandError otherwise.
+
+    Unlike ``require_updatable``, this accepts a stack whose update has failed without a rollback.
+    """
     if stack.is_changing:
         raise CommandError(
             f"CloudFormation is changing the stack {stack.name}: {stack.status}. Run this again when etcd-resize"

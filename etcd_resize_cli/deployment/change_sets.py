@@ -41,7 +41,6 @@ from etcd_resize_cli.deployment import (
 )
 from etcd_resize_cli.deployment.drift import Drift
 from etcd_resize_cli.deployment.failure_report import (
-    describe_disabled_rollback,
     explain_last_failure,
     format_failures,
 )
@@ -250,8 +249,6 @@ class StackChanger:
         """
         client = self.account.client("cloudformation")
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
-        if stack and (advice := describe_disabled_rollback(stack)):
-            self.echo(advice)
         if stack and risks.replaces_all_members(stack, requested):
             state = replacement.try_read_state(self.account, stack)
             announce_risks(risks.describe_discovery_risk(stack, requested, state), wait=False)
@@ -265,7 +262,7 @@ class StackChanger:
             ),
             **request,
         )
-        pending_stack = find_stack(self.account, change_set["StackId"])
+        pending_stack = stack or find_stack(self.account, change_set["StackId"])
         assert pending_stack  # noqa: S101 - its change set was just made
         try:
             with self.console.status(f"{self.name}: CloudFormation compares the change with the stack"):

@@ -55,16 +55,6 @@ def explain_cancelled_update(account: Account, stack: Stack, failures: list[Stac
     return ""
 
 
-def describe_disabled_rollback(stack: Stack) -> str:
-    """Return the way out for a stack whose update has failed without a rollback, or else an empty string."""
-    if stack.status != "UPDATE_FAILED":
-        return ""
-    return (
-        "The last update had its rollback disabled, so it is half done. To roll it back, run aws cloudformation"
-        f" rollback-stack --stack-name {stack.name}"
-    )
-
-
 def describe_missing_boundary(stack: Stack) -> str:
     """Return a sentence if a stack lacks the boundary that its service role requires, or else an empty string."""
     role = stack.options.get("RoleARN", "")

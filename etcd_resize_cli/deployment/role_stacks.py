@@ -28,10 +28,12 @@ from etcd_resize_cli.cloud.roles import (
     format_role_stack_name,
     list_role_prefixes,
 )
+from etcd_resize_cli.cloud.stack_watcher import DELETED_STATUS, StackWatcher
 from etcd_resize_cli.cloud.stacks import (
     NEVER_CREATED_STATUSES,
     Stack,
     find_stack,
+    get_stack,
 )
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
@@ -223,29 +225,29 @@ def _deploy_role_stack(
         created = client.create_stack(
             StackName=format_role_stack_name(prefix), EnableTerminationProtection=True, **arguments
         )
-        _wait_for_stack(account, "stack_create_complete", created["StackId"])
+        try:
+            client.get_waiter("stack_create_complete").wait(
+                StackName=created["StackId"], WaiterConfig={"Delay": 2, "MaxAttempts": 300}
+            )
+        except WaiterError as error:
+            raise CommandError(explain_last_failure(account, created["StackId"])) from error
         return
+    watcher = StackWatcher(
+        account, stack
+    )  # A waiter of boto3 could report the result of the previous operation.
     try:
         client.update_stack(StackName=stack.id, **arguments)
     except ClientError as error:
         if NO_UPDATES_MESSAGE not in str(error):
             raise
     else:
-        _wait_for_stack(account, "stack_update_complete", stack.id)
+        if watcher.wait_for_completion() != "UPDATE_COMPLETE":
+            raise CommandError(explain_last_failure(account, stack.id))
 
 
-def _delete_role_stack(account: Account, stack: str) -> None:
-    client = account.client("cloudformation")
-    client.update_termination_protection(StackName=stack, EnableTerminationProtection=False)
-    client.delete_stack(StackName=stack)
-    _wait_for_stack(account, "stack_delete_complete", stack)
-
-
-def _wait_for_stack(account: Account, waiter_name: str, stack: str) -> None:
-    """Wait with the named boto3 waiter. Raise CommandError with the reason if the stack operation fails."""
-    try:
-        account.client("cloudformation").get_waiter(waiter_name).wait(
-            StackName=stack, WaiterConfig={"Delay": 2, "MaxAttempts": 300}
-        )
-    except WaiterError as error:
-        raise CommandError(explain_last_failure(account, stack)) from error
+def _delete_role_stack(account: Account, stack_id: str) -> None:
+    client, watcher = account.client("cloudformation"), StackWatcher(account, get_stack(account, stack_id))
+    client.update_termination_protection(StackName=stack_id, EnableTerminationProtection=False)
+    client.delete_stack(StackName=stack_id)
+    if watcher.wait_for_completion() != DELETED_STATUS:
+        raise CommandError(explain_last_failure(account, stack_id))

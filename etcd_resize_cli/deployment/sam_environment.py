@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud.stacks import (
     Stack,
     find_stack,
     require_cluster_stack,
-    require_updatable,
+    require_operable,
 )
 from etcd_resize_cli.deployment import preflight, release_template, service_roles
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
@@ -101,7 +101,7 @@ def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]
         return None
     require_cluster_stack(account, stack)
     if stack.was_created and stack.status != "CREATE_FAILED":
-        return require_updatable(stack)
+        return require_operable(stack)
     echo(f"The first deploy of {name} failed. Before sam can create it again, run etcd-resize delete")
     return None
 

@@ -93,8 +93,8 @@ def _require_member_log_support(stack: Stack) -> None:
 
     The functions are not simply tried, because the error of an earlier release would fire an alarm.
     """
-    # This explains what to do about a stack whose creation has not finished.
-    stack.get_output("SnapshotsBucket")
+    # This explains what to do about a stack whose creation has not finished, or whose release is unknown.
+    stack.get_output(MEMBER_LOGS_OUTPUT if stack.lacks_outputs else "SnapshotsBucket")
     if MEMBER_LOGS_OUTPUT not in stack.outputs:
         raise CommandError(
             "this stack runs an earlier release, which cannot fetch the logs of members: log in to the instance"

@@ -61,7 +61,7 @@ def _find_access_obstacles(situation: Situation) -> Iterator[str]:
 
 def _find_update_obstacles(situation: Situation) -> Iterator[str]:
     """Yield what makes any update of the stack fail."""
-    if situation.status.endswith("_FAILED") and situation.status != "UPDATE_FAILED":
+    if situation.status.endswith("_FAILED"):
         yield "the stack accepts no update"
     if unsaved := situation.assessment.unsaved_members:
         yield f"the data of {join_names(unsaved)} must be saved first"

@@ -59,7 +59,14 @@ class ClusterConnection:
             and resource["ResourceType"] == STACK_RESOURCE_TYPE
             and resource.get("PhysicalResourceId")  # a nested stack that was never created has none
         }
-        texts = (get_stack(self._account, nested[name]).outputs.get("Listed", "") for name in sorted(nested))
+        member_stacks = (get_stack(self._account, nested[name]) for name in sorted(nested))
+        # A member that is only unknown must not be left out, unless its stack is half deleted.
+        texts = (
+            stack.get_output("Listed")
+            if stack.lacks_outputs and stack.status != "DELETE_FAILED"
+            else stack.outputs.get("Listed", "")
+            for stack in member_stacks
+        )
         members = filter(None, map(DesiredMember.parse, texts))
         tls = self._stack.parameters.get("Tls") != "off"
         return tuple(desired.with_cluster(self._stack.cluster_name, tls=tls) for desired in members)
@@ -140,12 +147,10 @@ class ClusterConnection:
     @cached_property
     def settings_properties(self) -> dict[str, Any]:
         """Return the properties of ``Custom::EtcdSettings``, evaluated from the stack's template and parameters."""
-        (stack,) = self._account.client("cloudformation").describe_stacks(StackName=self._stack.id)["Stacks"]
         _, partition, _, region, account, *_ = self._stack.id.split(":")
         values = {
-            parameter["ParameterKey"]: parameter.get("ResolvedValue")
-            or self._resolve_ssm_value(parameter.get("ParameterValue", ""))
-            for parameter in stack.get("Parameters", [])
+            name: self._stack.resolved_parameters.get(name) or self._resolve_ssm_value(value)
+            for name, value in self._stack.parameters.items()
         }
         values |= {"AWS::StackName": self._stack.name, "AWS::StackId": self._stack.id, "AWS::Region": region}
         values |= {"AWS::Partition": partition, "AWS::AccountId": account}

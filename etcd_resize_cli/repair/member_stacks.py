@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
-
-from botocore.exceptions import WaiterError
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.model.records import is_nested_stack, parse_stack_name
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.instance_power import is_protection_enabled
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stack_watcher import DELETED_STATUS, StackWatcher
+from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
 
@@ -35,9 +33,9 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
     ]
     for nested in unprotected_stacks:
         for mode in ("STANDARD", "FORCE_DELETE_STACK"):  # Force it if the functions are gone.
+            watcher = StackWatcher(account, get_stack(account, nested))
             client.delete_stack(StackName=nested, DeletionMode=mode)
-            with suppress(WaiterError):
-                client.get_waiter("stack_delete_complete").wait(StackName=nested, WaiterConfig={"Delay": 5})
+            if watcher.wait_for_completion() == DELETED_STATUS:
                 break
     return bool(unprotected_stacks)
 

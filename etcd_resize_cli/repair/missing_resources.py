@@ -265,9 +265,7 @@ class _TemplateUpdater:
         The pairs cover the ``missing`` resources, and the stack parameters that CloudFormation resolves from SSM.
         Those parameters are pinned, because a newer image would make CloudFormation invoke the Lambda functions.
         """
-        for parameter in self._client.describe_stacks(StackName=self._stack.id)["Stacks"][0]["Parameters"]:
-            if "ResolvedValue" in parameter:
-                yield parameter["ParameterKey"], parameter["ResolvedValue"]
+        yield from self._stack.resolved_parameters.items()
         _, partition, _, region, account_id, _ = self._stack.id.split(":")
         for resource in missing:
             yield resource.logical_id, resource.physical_id

@@ -27,9 +27,11 @@ from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
+    UPDATE_FAILED_STATUS,
     Stack,
     fetch_health_report,
     get_cluster_stack,
+    require_updatable,
     send_request,
 )
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
@@ -186,6 +188,10 @@ class StackOperations:
         """
         account, stack = self.account, self.stack
         inventory = self.take_inventory()
+        if stack.status == UPDATE_FAILED_STATUS and (lost_members or inventory.missing):
+            self._roll_back_failed_update()
+            stack = self.stack = get_cluster_stack(account, stack.id)
+            inventory = self.take_inventory()
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
             if stack.status == ROLLBACK_FAILED_STATUS:
                 self._continue_rollback(
@@ -206,6 +212,21 @@ class StackOperations:
             if parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
                 StackChanger(account, stack.name, self.console, enforce_quota=False).update(stack, parameters)
         self.stack = get_cluster_stack(account, stack.name)
+
+    def _roll_back_failed_update(self) -> None:
+        """Roll back an update that has failed with its rollback disabled, because AWS refuses another one until then.
+
+        The caller continues the rollback if it fails. Raise CommandError if the user declines, or if AWS cannot do it.
+        """
+        if self.stack.is_express:
+            require_updatable(self.stack)
+        self.print_and_confirm(
+            ["The repair needs an update of the stack, so the update that has failed is rolled back first."]
+        )
+        watcher = StackWatcher(self.account, self.stack, self.console)
+        self.account.client("cloudformation").rollback_stack(StackName=self.stack.id)
+        with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
+            watcher.wait_for_completion()
 
     def _continue_rollback(self, skipped: Sequence[str]) -> None:
         """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -11,6 +12,7 @@ from etcd_resize.aws import find_instances
 from etcd_resize.aws.bucket import deserialize_member_record, serialize_member_record
 from etcd_resize.aws.queries import parse_image
 from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
@@ -72,12 +74,18 @@ class StateWriter:
         settings = StoredSettings(
             self._stack.id,
             omit_default_properties(properties),
-            version=self._stack.get_output("EtcdVersion"),
+            version=self._stack.outputs.get("EtcdVersion") or self._ask_members_for_version(),
             root_device=image.root_device,
             architecture=image.architecture,
             documents=self._download_base_user_data(properties["BaseUserData"]),
         )
         self._objects.write_json(f"{self._prefix}/settings.json", to_dict(settings))
+
+    def _ask_members_for_version(self) -> str:
+        """Return the version of etcd that the members run, or an empty string if they do not respond."""
+        with suppress(Refused, Retryable):
+            return self._cluster.connect_to_cluster().view().version
+        return ""
 
     def _download_base_user_data(self, uri: str) -> tuple[tuple[str, str], ...]:
         """Download the user's own UserData document from S3, in the form in which settings.json stores it.

@@ -33,7 +33,7 @@ def open_gate(
         )
 
     gate = Gate(
-        # If the stack has no outputs, the lock is only inaccessible. open_state_store would raise an error instead.
+        # If the bucket is unknown, the lock is only inaccessible. open_state_store would raise an error instead.
         StateStore(stack.outputs.get("SnapshotsBucket", ""), client=account.client("s3")),
         stack.state_prefix,
         time,

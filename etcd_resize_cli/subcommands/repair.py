@@ -9,7 +9,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
     get_cluster_stack,
-    require_updatable,
+    require_operable,
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
@@ -49,7 +49,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """
     stack = get_cluster_stack(account, name)
     if stack.status != ROLLBACK_FAILED_STATUS:
-        require_updatable(stack)
+        require_operable(stack)
     operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
     workflow = RepairWorkflow(
         operations,

@@ -9,7 +9,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     find_stack,
     get_cluster_stack,
-    require_updatable,
+    require_operable,
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import (
@@ -73,7 +73,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        stack = require_updatable(get_cluster_stack(account, name))
+        stack = require_operable(get_cluster_stack(account, name))
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
         # The functions of release 0.8 would advise the newest snapshot, which may be that of an empty old host.
         if stack.parameters.get("ExistingEndpoints") and (

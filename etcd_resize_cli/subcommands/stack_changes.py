@@ -42,7 +42,9 @@ def upload_and_deploy(
         )
 
     if stack := changer.deploy(upload_release, requested, declared):
-        changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
+        # The deployment has succeeded, even if the next operation already hides the outputs.
+        if endpoints := stack.outputs.get("ClientEndpoints"):
+            changer.echo(f"Clients find the cluster at {endpoints}")
         if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
             changer.echo(outdated_notice)
 

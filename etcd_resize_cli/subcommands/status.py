@@ -107,7 +107,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")
         boundary = failure_report.describe_missing_boundary(stack)
-        print(*filter(None, (reasons, boundary, failure_report.describe_disabled_rollback(stack))), sep="\n")
+        print(*filter(None, (reasons, boundary, stacks.describe_disabled_rollback(stack))), sep="\n")
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.displayed_instances), sep="\n")
         notes = (

@@ -6,7 +6,7 @@ import argparse
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
-from etcd_resize_cli.cloud.stacks import describe_missing_stack, find_stack
+from etcd_resize_cli.cloud.stacks import describe_disabled_rollback, describe_missing_stack, find_stack
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import CommandError
@@ -31,7 +31,7 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)
-    if rollback_advice := failure_report.describe_disabled_rollback(stack):
+    if rollback_advice := describe_disabled_rollback(stack):
         print(rollback_advice)
     if not stack.was_created and (
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)

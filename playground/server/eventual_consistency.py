@@ -29,6 +29,7 @@ from playground.server.stack import Record
 
 CONTROL_FILE_NAME = "eventual-consistency"
 DEFAULT_MAX_AGE_SECONDS = 30.0
+ROLLBACK_STATUS_PATTERN = re.compile(rb"\w*ROLLBACK\w*_(IN_PROGRESS|FAILED)<")
 UNSETTLED_STATUS_PATTERN = re.compile(rb"\w*_(IN_PROGRESS|FAILED)<")
 CHANGING_ACTIONS = frozenset(
     {
@@ -103,11 +104,8 @@ def install_eventual_consistency(control_dir: Path) -> None:
             words = " ".join(limits.read_control_lines(control_dir, CONTROL_FILE_NAME)).split()
             max_age = next((float(word) for word in words if word != "always"), DEFAULT_MAX_AGE_SECONDS)
             response = history.choose_response(now - max_age, is_always_outdated="always" in words)
-        return (
-            status,
-            response_headers,
-            _omit_outputs(response, UNSETTLED_STATUS_PATTERN) if is_enabled else response,
-        )
+        pattern = UNSETTLED_STATUS_PATTERN if is_enabled else ROLLBACK_STATUS_PATTERN
+        return status, response_headers, _omit_outputs(response, pattern)
 
     parts.cloudformation.handle_request = handle_inconsistently
 

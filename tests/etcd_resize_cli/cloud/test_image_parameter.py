@@ -25,14 +25,13 @@ def make_stack(name: str = "/my/image", value: str = IMAGE) -> tuple[Mock, Stack
     account = Mock()
     client = account.client()
     client.get_parameters.return_value = {"Parameters": [], "InvalidParameters": [name]}
-    parameter = {"ParameterKey": "ImageId", "ParameterValue": name} | (
-        {"ResolvedValue": value} if value else {}
-    )
-    client.describe_stacks.return_value = {"Stacks": [{"Parameters": [parameter]}]}
     client.get_template.return_value = {"TemplateBody": {"Resources": {}}}
     client.get_template_summary.return_value = {"Parameters": []}
     client.get_paginator().paginate.return_value = []
-    return account, Stack("etcd", "arn", "UPDATE_COMPLETE", {"ImageId": name}, {})
+    resolved = {"ImageId": value} if value else {}
+    return account, Stack(
+        "etcd", "arn", "UPDATE_COMPLETE", {"ImageId": name}, {}, resolved_parameters=resolved
+    )
 
 
 def test_repair_creates_the_parameter_with_its_last_value_and_its_tag() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -64,6 +65,9 @@ class FakeAccount:
     def client(self, _: str) -> FakeAccount:
         """Return this object as the client for every service."""
         return self
+
+    def get_paginator(self, _: str) -> Any:
+        return SimpleNamespace(paginate=lambda **_: [{"StackEvents": []}])
 
     def __getattr__(self, operation: str) -> Any:
         if not operation.startswith("describe_"):

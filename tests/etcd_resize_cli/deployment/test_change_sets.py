@@ -104,7 +104,8 @@ class FakeCloudFormation:
 
     def execute_change_set(self, **_: object) -> None:
         self.status = "CREATE_COMPLETE"
-        self.events.insert(0, {**self._build_event("CREATE_IN_PROGRESS"), "EventId": "again"})
+        for status in ("CREATE_IN_PROGRESS", "CREATE_COMPLETE"):
+            self.events.insert(0, {**self._build_event(status), "EventId": f"{status} again"})
 
     def get_paginator(self, operation: str) -> Any:
         pages = {
@@ -397,8 +398,8 @@ def test_progress_of_new_stack_uses_its_cluster_name() -> None:
         "PhysicalResourceId": "i-1",
         "LogicalResourceId": "Instance",
     }
-    boot_event = {**cloud.events[0], **instance, "EventId": "boots", "StackName": "etcd-Member1-ABCDEF"}
-    cloud.events.insert(0, boot_event)
+    boot_event = {**cloud.events[1], **instance, "EventId": "boots", "StackName": "etcd-Member1-ABCDEF"}
+    cloud.events.insert(1, boot_event)
     assert watcher.wait_for_completion() == "CREATE_COMPLETE"
     assert "orders-1: the instance i-1 boots" in printed.getvalue()
 

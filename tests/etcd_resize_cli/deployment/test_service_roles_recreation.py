@@ -36,7 +36,9 @@ def test_role_is_recreated_if_only_its_stack_is_left(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(role_stacks, "find_service_role", look_up)
     monkeypatch.setattr(role_stacks, "describe_role", lambda *_: None)
     monkeypatch.setattr(role_stacks, "find_stack", lambda *_: stack)
-    monkeypatch.setattr(role_stacks, "_wait_for_stack", lambda *_: None)
+    monkeypatch.setattr(
+        role_stacks, "StackWatcher", lambda *_: SimpleNamespace(wait_for_completion=lambda: "UPDATE_COMPLETE")
+    )
     account = cast("Account", SimpleNamespace(client=lambda _: client))
     assert role_stacks.create_or_update_role(account, [], lambda _: None).arn == ROLE_ARN
     first, second = map(_parse_template_body, updates)

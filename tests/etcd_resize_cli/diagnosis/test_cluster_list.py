@@ -87,14 +87,14 @@ def test_a_stack_without_a_cluster_shows_its_state(status: str, shown: str) -> N
     assert make_row("etcd", status).table_cells[cluster_list.TABLE_HEADER.index("health")] == shown
 
 
-@pytest.mark.parametrize(("command", "clusters", "first"), [("list", 10, 11), ("status", 1, 1)])
+@pytest.mark.parametrize(("command", "clusters", "first"), [("list", 10, 11), ("status", 1, 2)])
 def test_calls_for_all_clusters_run_concurrently(command: str, clusters: int, first: int) -> None:
     """``first`` is the number of calls that discover the clusters. All other calls block until all have started."""
     cloud = FakeAccount(*(f"etcd-{number}" for number in range(clusters)))
     concurrent_calls = 4 * clusters if command == "list" else 6
     barrier = threading.Barrier(concurrent_calls, timeout=30)
     cloud.before_call = lambda operation, _: (
-        operation in {"describe_stacks", "get_template"} or barrier.wait()
+        operation in {"describe_stacks", "describe_stack_events", "get_template"} or barrier.wait()
     )
     assert cloud.run_command(command) == 0
     assert len(cloud.calls) == first + concurrent_calls + (command == "status"), (

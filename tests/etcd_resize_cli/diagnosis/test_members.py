@@ -17,7 +17,7 @@ from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.repair.member_stacks import delete_orphaned_member_stacks
+from etcd_resize_cli.repair import member_stacks
 
 ARN = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 CREATED_AT = datetime(2026, 1, 1, tzinfo=UTC)
@@ -159,14 +159,18 @@ def test_copy_does_not_make_the_network_function_take_a_new_stack_for_an_existin
     assert interfaces.find_member_vpcs("arn:provider", STACK.id) == {"vpc-1"}
 
 
-def test_member_stack_that_an_earlier_stack_has_left_is_not_deleted() -> None:
+def test_member_stack_that_an_earlier_stack_has_left_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_stacks, "get_stack", Mock())
+    monkeypatch.setattr(
+        member_stacks, "StackWatcher", lambda *_: Mock(wait_for_completion=lambda: "DELETE_COMPLETE")
+    )
     summaries = [
         {"StackId": ARN.format(f"etcd-Member1-{suffix}"), "CreationTime": CREATED_AT + timedelta(days=days)}
         for suffix, days in (("OLDOLD", -1), ("NEWNEW", 1))
     ]
     account = Mock()
     account.client().get_paginator().paginate.return_value = [{"StackSummaries": summaries}]
-    assert delete_orphaned_member_stacks(account, STACK)
+    assert member_stacks.delete_orphaned_member_stacks(account, STACK)
     account.client().delete_stack.assert_called_once_with(
         StackName=summaries[1]["StackId"], DeletionMode="STANDARD"
     )

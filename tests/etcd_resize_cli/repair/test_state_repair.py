@@ -99,7 +99,7 @@ def test_rebuilt_settings_omit_the_defaults_that_the_function_omits() -> None:
     """Otherwise, the function would not recognize a rollback to these settings."""
     image = {"RootDeviceName": "/dev/xvda", "Architecture": "arm64"}
     stored_state = Mock(_cluster=Mock(settings_properties=build_deployed_template().evaluate_settings()))
-    stored_state._stack = Mock(id=events.STACK_ID, get_output=lambda _: "3.6.17")
+    stored_state._stack = Mock(id=events.STACK_ID, outputs={"EtcdVersion": "3.6.17"})
     stored_state._account.client("ec2").describe_images.return_value = {"Images": [image]}
     stored_state._download_base_user_data.return_value = ()
     StateWriter.rebuild_and_write_settings(stored_state)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from dataclasses import replace
+from datetime import UTC, datetime
 from itertools import combinations, product
 from unittest import mock
 
@@ -184,7 +185,12 @@ def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
     )
     account = mock.Mock()
     client = account.client.return_value
-    start = {"StackId": "id", "PhysicalResourceId": "id", "ResourceStatus": "UPDATE_IN_PROGRESS"}
+    start: dict[str, object] = {
+        "StackId": "id",
+        "PhysicalResourceId": "id",
+        "ResourceStatus": "UPDATE_IN_PROGRESS",
+    }
+    start |= {"Timestamp": datetime(2026, 1, 1, tzinfo=UTC)}
     client.get_paginator().paginate.return_value = [{"StackEvents": [{**start, "ClientRequestToken": token}]}]
     client.describe_stacks.return_value = {
         "Stacks": [{"StackName": "etcd", "StackId": "id", "StackStatus": "UPDATE_ROLLBACK_COMPLETE"}]

@@ -82,3 +82,17 @@ def test_descriptions_are_outdated_and_lack_outputs_with_the_control(cloud: Stac
             assert describe_as_product(cloud, "lagging") == ("UPDATE_IN_PROGRESS", False)
         assert describe_as_product(cloud, "lagging") == ("UPDATE_IN_PROGRESS", True)
     assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
+
+
+def test_a_stack_has_no_outputs_during_a_rollback_and_after_a_failed_one(cloud: StackClient) -> None:
+    world = World(cloud.playground, "hidden")
+    cloud.create("hidden", OUTPUT_TEMPLATE, Fails="always")
+    assert cloud.update("hidden", OUTPUT_TEMPLATE, Fails="always", Value="b") == "UPDATE_ROLLBACK_FAILED"
+    assert describe_as_product(cloud, "hidden") == ("UPDATE_ROLLBACK_FAILED", False)
+    with world.inject_fault("hold", "Update Custom::Test"):
+        cloud.cloudformation.continue_update_rollback(StackName="hidden")
+        assert describe_as_product(cloud, "hidden") == ("UPDATE_ROLLBACK_IN_PROGRESS", False)
+    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
+    cloud.cloudformation.continue_update_rollback(StackName="hidden", ResourcesToSkip=["A"])
+    world.wait_for_stack_operation()
+    assert describe_as_product(cloud, "hidden") == ("UPDATE_ROLLBACK_COMPLETE", True)

@@ -101,6 +101,7 @@ class FakeAccount:
                     for name in self.names
                 ]
             },
+            "describe_stack_events": {"StackEvents": []},
             "get_template": {
                 "TemplateBody": {"Resources": {}} if "parent" in request.get("StackName", "") else TEMPLATE
             },
