@@ -304,7 +304,9 @@ class StepExecutor:
             next(managed for managed in state.members if managed.desired == step.desired)
         )
         self.stack.lock.write_state(state.with_member(managed))
-        self._send_command_while_locked(step.desired.identity, build_stop_command(pem))
+        self._send_command_while_locked(
+            step.desired.identity, build_stop_command(pem, is_serving=step.is_serving)
+        )
 
     def _add_learner(self, gateway: Gateway, step: AddLearner) -> None:
         """Add a new member to etcd as a learner.

@@ -39,6 +39,7 @@ START_COMMAND = "START"
 STOP_COMMAND = "REST"
 RESUME_COMMAND = "WAKE"
 UPLOAD_COMMAND = "SEND"
+STAGE_COMMAND = "STAGE"
 DRAIN_COMMAND = "DRAIN"
 LOG_UPLOAD_COMMAND = "LOG"
 ACCEPTED_RESPONSE = "taken"
@@ -48,7 +49,7 @@ OWN_DATA_SOURCE = "data -"
 REVISION_BUMP = 1_000_000_000
 """How far a restore advances the revision, so that no client has seen any of the new revisions."""
 _BACKGROUND_COMMAND_PATTERN = re.compile(
-    f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{DRAIN_COMMAND}|RESTORE=)",
+    f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{STAGE_COMMAND}|{DRAIN_COMMAND}|RESTORE=)",
     re.MULTILINE,
 )
 """The commands that the agent accepts first, and then carries out while it keeps the connection open."""
@@ -152,12 +153,22 @@ def build_join_command(
     return "\n".join([*lines, pem])
 
 
-def build_stop_command(pem: str = "") -> str:
+def build_stage_command(name: str, initial_cluster: str, token: str, restore: str, pem: str = "") -> str:
+    """Build the command that tells an instance to build the data of a new cluster, while its etcd keeps running.
+
+    The instance's status then reports the result under ``name``. The other arguments are those of
+    ``build_join_command``, and the instance uses the data only for a join command with the same values.
+    """
+    return f"{STAGE_COMMAND}={name} {initial_cluster} {token} {restore}\n{pem}"
+
+
+def build_stop_command(pem: str = "", *, is_serving: bool = False) -> str:
     """Build the command that tells an instance to stop etcd, and to keep it stopped until a later command.
 
-    ``pem`` holds the member's certificate and the revocation list.
+    ``pem`` holds the member's certificate and the revocation list. ``is_serving`` says that etcd has just served
+    clients, so that the agent need not wait for it to replay its write-ahead log.
     """
-    return f"{STOP_COMMAND}\n{pem}"
+    return "\n".join([STOP_COMMAND, *(["SERVING"] if is_serving else []), pem])
 
 
 def build_resume_command(pem: str = "") -> str:

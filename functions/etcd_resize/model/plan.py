@@ -92,6 +92,8 @@ class StopEtcd(Step):
     """Tell an instance to stop its etcd and keep the data, until it receives another command."""
 
     desired: DesiredMember
+    is_serving: bool = False
+    """Whether etcd has just served clients, so that the agent can stop it immediately."""
     text = "stop the etcd of {desired.name}"
 
 
