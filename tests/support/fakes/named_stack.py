@@ -12,6 +12,7 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
+from etcd_resize.model.dns import MemberNames
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
 from tests.support.fakes.route53 import OWN_ZONE_ID
@@ -58,29 +59,32 @@ class NamedStack(FakeStack):
 
     def delete_names(self, entries: Iterable[str], domain: str = DOMAIN, zone_id: str = OWN_ZONE_ID) -> None:
         """Send the network function the Delete of these members' ``Custom::EtcdNames``, as a cleanup would."""
+        for entry in entries:
+            name, address = get_entry_name(entry), get_entry_address(entry)
+            self.delete_member_names(MemberNames(zone_id, domain, name, self._get_marker(entry), address))
+
+    def delete_member_names(self, names: MemberNames) -> None:
+        """Send the network function the Delete of the ``Custom::EtcdNames`` that has these properties."""
+        properties = {
+            "HostedZoneId": names.zone,
+            "Domain": names.domain,
+            "Name": names.name,
+            "Address": names.address,
+            "Marker": names.marker,
+            "Tls": "on" if self.tls else "off",
+            "PublishWhen": "voting",
+        }
         with (
-            patch.dict(os.environ, BUCKET="bucket"),
+            patch.object(os, "environ", {"BUCKET": "bucket"}),
             patch.multiple(
                 network,
                 HostedZone=self.route53.open_zone,
                 StateStore=lambda _: self.bucket,
                 RETRY_TIMEOUT_SECONDS=0,
             ),
+            suppress(Refused),  # The function reports each Delete as successful.
         ):
-            for entry in entries:
-                properties = {
-                    "HostedZoneId": zone_id,
-                    "Domain": domain,
-                    "Name": get_entry_name(entry),
-                    "Address": get_entry_address(entry),
-                    "Marker": self._get_marker(entry),
-                    "Tls": "off",
-                    "PublishWhen": "voting",
-                }
-                with suppress(Refused):  # The function reports each Delete as successful.
-                    network.handle_dns_records_resource(
-                        {"RequestType": "Delete", "ResourceProperties": properties}
-                    )
+            network.handle_dns_records_resource({"RequestType": "Delete", "ResourceProperties": properties})
 
     def _get_marker(self, entry: str) -> str:
         current = (

@@ -114,14 +114,14 @@ class FakeRoute53:
         return [ZoneSummary(zone_id, zone.name) for zone_id, zone in self.zones.items() if zone.is_associated]
 
     def can_resolve(self, name: str) -> bool:
-        zone = self._find_answering_zone(name)
+        zone = self.find_answering_zone(name)
         return bool(zone and zone.can_resolve(name))
 
     def resolve(self, name: str) -> set[str]:
-        zone = self._find_answering_zone(name)
+        zone = self.find_answering_zone(name)
         return zone.resolve(name) if zone else set()
 
-    def _find_answering_zone(self, name: str) -> FakeHostedZone | None:
+    def find_answering_zone(self, name: str) -> FakeHostedZone | None:
         """Return the most specific of the VPC's zones that contains a name. The VPC's resolver asks no other zone."""
         zones = [
             zone

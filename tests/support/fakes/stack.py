@@ -75,6 +75,8 @@ class FakeMachine:
     authorities: str = ""
     stopped: bool = False
     """Whether a command has stopped its etcd."""
+    is_silent: bool = False
+    """Whether its agent does not respond."""
     revision: int = 100
     """The revision of its data."""
     unrestorable: bool = False
@@ -421,7 +423,8 @@ class FakeStack(FakeCloudFormation):
             self.etcd.history.append(f"restart {member.name}")
 
     def _find_machine(self, identity: Identity) -> FakeMachine | None:
-        return next((machine for machine in self.machines.values() if machine.identity == identity), None)
+        responding = (machine for machine in self.machines.values() if not machine.is_silent)
+        return next((machine for machine in responding if machine.identity == identity), None)
 
     def tick(self) -> None:
         """Advance the simulation to the current time.
