@@ -91,7 +91,9 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
             (grant.action, _get_grant_scope(grant, bucket)) for grant in role.find_unused_grants(playground)
         }
         granted = {(grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed}
-        retries = {grant for grant in granted if name == "Health" and grant[0].startswith("route53:")}
+        retries = {("route53:ChangeResourceRecordSets", "")} if name == "Health" else set()
+        if name == "Health" and not playground.in_vpc_prefix:  # Without a name server, no name is checked.
+            retries.add(("route53:ListResourceRecordSets", ""))
         moves = SUBNET_MOVE_PERMISSIONS if name == "Network" else set()
         assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
