@@ -646,6 +646,11 @@ def _parse_previous_members(raw: object) -> tuple[DesiredMember, ...]:
         return ()
 
 
+def has_protection_enabled(properties: tuple[tuple[str, Any], ...]) -> bool:
+    """Return whether these stored settings have ProtectMachines=true. Earlier settings may no longer be valid."""
+    return str(dict(properties).get("ProtectMachines")).lower() == "true"
+
+
 def hash_properties(properties: tuple[tuple[str, Any], ...]) -> str:
     """Return the digest of a resource's properties. That of the settings is their attribute ``Digest``."""
     return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]

@@ -17,7 +17,7 @@ from contextlib import suppress
 from etcd_resize.cloudformation.request import ClusterProperties, Request, hash_properties
 from etcd_resize.engine.rollback import fetch_stack_status
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import EtcdResizeError, Overtaken, Refused
+from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, State, StoredSettings
 
@@ -50,6 +50,8 @@ def check_event_is_still_awaited(services: Services, request: Request, state: St
     deadline = services.clock.monotonic() + STALE_STATUS_SECONDS
     while error := _find_evidence_of_lateness(services, request, state):
         if services.clock.monotonic() >= deadline:
+            if isinstance(error, Retryable):
+                return
             raise error
         logger.info("checking again, because the evidence may be outdated: %s", error)
         services.clock.sleep(POLL_INTERVAL_SECONDS)
@@ -68,21 +70,34 @@ def admit_cluster_event(services: Services, request: Request, state: State) -> s
 def _find_evidence_of_lateness(
     services: Services, request: Request, state: State | None
 ) -> EtcdResizeError | None:
-    """Return the error with which the event must end unless the evidence changes, or None if it may be awaited."""
+    """Return the error with which the event must end unless the evidence changes, or None if it may be awaited.
+
+    A Retryable is only a suspicion. The event is handled unless better evidence turns up in time.
+    """
     stored, properties = services.state_store.read_settings(request.prefix), request.properties
     if stored and stored.stack_id != request.stack_id:
         stored = None
-    digest = properties.digest if isinstance(properties, ClusterProperties) else request.goal
+    if (
+        stored
+        and isinstance(properties, ClusterProperties)
+        and properties.digest in stored.rolled_back_digests
+    ):
+        raise Overtaken("the update of this event has been rolled back")  # This cannot be outdated.
     status = fetch_stack_status(services, request)
-    # Outside a rollback, settings that were rolled back can belong to a repetition of their update.
-    if stored and digest in stored.rolled_back_digests:
-        if state:
-            raise Overtaken("the update of this event has been rolled back")  # This cannot be outdated.
-        if status == ROLLBACK_STATUS:
-            return Overtaken("the update of this event has been rolled back")
     if status and status not in _SENDING_STATUSES:
         return Overtaken(f"this event has arrived after its update, and the stack is in {status}")
-    return _judge_cluster_event(services, request, status, stored, state) if stored and state else None
+    if stored and state:
+        return _judge_cluster_event(services, request, status, stored, state)
+    if stored and status == ROLLBACK_STATUS and _are_settings_left_behind_by_rollback(request, stored):
+        return Overtaken("this event has arrived after the rollback of its settings")
+    return None
+
+
+def _are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
+    """Return whether a rollback has restored the stored settings, and cannot be asking for those of this event."""
+    is_known = request.raw_properties in (stored.properties, stored.previous_properties)
+    is_rolled_back = hash_properties(request.raw_properties) in stored.rolled_back_digests
+    return is_rolled_back or (stored.origin == "rollback" and not is_known)
 
 
 def _judge_cluster_event(
@@ -96,25 +111,30 @@ def _judge_cluster_event(
         is_late = is_deleting and request.action == "Update"
         return Overtaken("this event has arrived after the Delete of its resource") if is_late else None
     if status == ROLLBACK_STATUS:
-        is_late = _is_update_being_undone(properties, stored, state)
-        return Overtaken("this event has arrived during the rollback of its update") if is_late else None
+        return _judge_event_during_rollback(properties, stored, state)
     if _is_superseded_by_next_update(properties, stored, state):
         return Overtaken("this event has arrived after that of the next update")
     return _find_terminated_new_instance(services, properties, state)
 
 
-def _is_update_being_undone(properties: ClusterProperties, stored: StoredSettings, state: State) -> bool:
-    """Return whether an event that arrives during a rollback is that of the failed update.
+def _judge_event_during_rollback(
+    properties: ClusterProperties, stored: StoredSettings, state: State
+) -> Overtaken | Retryable | None:
+    """Return the evidence that an event is that of the failed update, whose settings are not rolled back yet.
 
-    The rollback has not restored any settings yet, and the event lists members that the cluster has not had. The
-    digests prove that the stored records know the update. A state that was rebuilt has forgotten the earlier members.
+    A rollback lists members that the cluster has had. The digests prove that the stored records know the update,
+    because a state that was rebuilt has forgotten the earlier members. An event that lists such members can also be a
+    rollback whose settings were stored under an outdated status.
     """
-    known_digests = {hash_properties(stored.properties), hash_properties(stored.previous_properties)}
-    return (
-        stored.origin == "update"
-        and {properties.digest, state.digest} <= known_digests
-        and tuple(map(str, properties.members)) not in state.reconciled_member_lists
-    )
+    current_digest = hash_properties(stored.properties)
+    known_digests = {current_digest, hash_properties(stored.previous_properties)}
+    if stored.origin != "update" or not {properties.digest, state.digest} <= known_digests:
+        return None
+    if tuple(map(str, properties.members)) not in state.reconciled_member_lists:
+        return Overtaken("this event has arrived during the rollback of its update")
+    if properties.digest == current_digest != state.digest:
+        return Retryable("the rollback may be about to replace the settings of this event")
+    return None
 
 
 def _is_superseded_by_next_update(

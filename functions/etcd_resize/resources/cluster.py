@@ -11,7 +11,12 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.cloudformation.request import (
+    ClusterProperties,
+    Request,
+    has_protection_enabled,
+    hash_properties,
+)
 from etcd_resize.engine.deletion import may_have_foreign_members, take_final_snapshot_and_unprotect_instances
 from etcd_resize.engine.departure import delete_stack_keys
 from etcd_resize.engine.dns import DnsPublisher
@@ -159,24 +164,34 @@ def _build_desired_state(
     state, settings = executor.stack.state, executor.stack.settings
     # Release 0.2 did not protect instances from being stopped, so its members are protected again.
     must_protect_again = state.has_data and not state.reconciled_member_lists and settings.protect
-    # If this update is rolled back to release 0.10, that release trusts the restored ProtectMachines=true.
-    members_before_upgrade = {*executor.stack.stored_settings.members_before_upgrade}
-    must_keep_protection = bool(members_before_upgrade) and not members_before_upgrade.issuperset(
-        map(str, executor.desired_members)
-    )
     return DesiredState(
         executor.desired_members,
         managed_members=tuple(managed.desired for managed in state.members),
         previous_size=len(state.reconciled_member_lists[0]) if state.reconciled_member_lists else 0,
         ready_timeout=timeout,
         stabilization_seconds=settings.stabilization_seconds,
-        protect=settings.protect or must_keep_protection,
+        protect=settings.protect or _must_keep_protection(executor),
         protected=frozenset(
             managed.instance for managed in state.members if managed.protected and not must_protect_again
         ),
         quota=quota,
         quotas=state.quotas,
         rollback=is_rollback,
+    )
+
+
+def _must_keep_protection(executor: StepExecutor) -> bool:
+    """Return whether the voters must be protected, although the stored settings may say otherwise.
+
+    These settings can come from a late event, and this event then has the digest of the previous ones. If an update
+    that adds members is rolled back to release 0.10, that release trusts the restored ProtectMachines=true.
+    """
+    stored = executor.stack.stored_settings
+    if _get_settings_digest(executor.request) == hash_properties(stored.previous_properties):
+        return has_protection_enabled(stored.previous_properties)
+    members_before_upgrade = {*stored.members_before_upgrade}
+    return bool(members_before_upgrade) and not members_before_upgrade.issuperset(
+        map(str, executor.desired_members)
     )
 
 

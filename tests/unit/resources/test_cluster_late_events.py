@@ -141,6 +141,30 @@ def test_cancelled_shrink_removes_no_member_if_its_rollback_saw_an_outdated_stat
     assert world.etcd.history == []
 
 
+def test_cancelled_shrink_to_the_earlier_members_waits_for_the_rollback_of_its_settings(
+    world: FakeStack,
+) -> None:
+    members = world.member_entries
+    world.reconcile(begin_growth(world))
+    rollback = build_settings_event(world)
+    world.send_settings_event(ClusterSize="3")
+    set_status(world, ROLLBACK_STATUS)
+    deliver_during_next_wait(world, rollback)
+    with pytest.raises(Overtaken):
+        deliver(world, build_cluster_event(world, members))
+    assert len(world.etcd.voters) == 5
+
+
+def test_rollback_is_handled_after_the_state_was_rebuilt(world: FakeStack) -> None:
+    members = world.member_entries
+    world.resize(3, Replace3="green")
+    state, version = world.bucket.read_state(events.STATE_PREFIX)
+    rebuilt = replace(state, reconciled_member_lists=state.reconciled_member_lists[:1], digest="")
+    world.bucket.write_state(events.STATE_PREFIX, rebuilt, version)
+    world.roll_back_cluster(members)
+    assert world.stack().state.reconciled_member_lists[0] == tuple(members)
+
+
 def test_cancelled_replacement_with_unchanged_settings_adds_no_member(world: FakeStack) -> None:
     """A change of SubnetIds replaces members, but has the digest of its own rollback."""
     late = build_cluster_event(
@@ -247,12 +271,32 @@ def test_late_settings_do_not_drop_a_rollback(world: FakeStack, late_size: str) 
     assert len(world.etcd.voters) == 3
 
 
-def test_settings_that_were_rolled_back_are_not_stored_again_during_the_rollback(world: FakeStack) -> None:
+@pytest.mark.parametrize("late_size", ["1", "4"], ids=["rolled back", "never stored"])
+def test_late_settings_do_not_overwrite_those_of_the_rollback(world: FakeStack, late_size: str) -> None:
     begin_shrink(world)[1]()
     set_status(world, ROLLBACK_STATUS)
     with pytest.raises(Overtaken):
-        deliver(world, build_settings_event(world, ClusterSize="1"))
+        deliver(world, build_settings_event(world, ClusterSize=late_size))
     assert world.stack().settings.size == 3
+
+
+@pytest.mark.parametrize("late_size", ["1", "4", "5"])
+def test_late_settings_do_not_drop_the_rollback_of_the_settings(world: FakeStack, late_size: str) -> None:
+    settings, members = world.settings, world.member_entries
+    world.reconcile(begin_growth(world))
+    set_status(world, ROLLBACK_STATUS)
+    deliver(world, build_settings_event(world, ClusterSize=late_size))
+    world.roll_back_settings(settings)
+    world.roll_back_cluster(members)
+    assert (world.stack().settings.size, len(world.etcd.voters)) == (3, 3)
+
+
+def test_late_settings_lift_no_protection(world: FakeStack) -> None:
+    late = build_settings_event(world, ProtectMachines="false")
+    members = begin_growth(world)
+    deliver(world, late)
+    world.reconcile(members)
+    assert len(world.instances.protected) == 5
 
 
 @pytest.mark.parametrize("late_size", ["5", "1"], ids=["repeated update", "other update"])

@@ -6,7 +6,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_resize.cloudformation.request import Request, Settings, hash_properties, parse_stored_settings
+from etcd_resize.cloudformation.request import (
+    Request,
+    Settings,
+    has_protection_enabled,
+    hash_properties,
+    parse_stored_settings,
+)
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import new_members
 from etcd_resize.engine.rollback import ask_whether_stack_rolls_back, is_rollback_of_settings
@@ -115,17 +121,19 @@ def _record_origin(
 ) -> StoredSettings:
     """Return the record with the evidence by which ``late_events`` recognizes the events of a failed update.
 
-    ``rolls_back`` is CloudFormation's answer. An update counts as rolled back only if this event restores exactly the
-    settings before it, because a late event can arrive during a rollback, too.
+    ``rolls_back`` is CloudFormation's answer. A late event can arrive during a rollback, too, so only an event with the
+    current or the previous settings counts as the rollback itself.
     """
     origin = {True: "rollback", False: "update", None: "unknown"}[rolls_back]
     if previous is None:
         return replace(record, origin=origin)
     digests = previous.rolled_back_digests
-    if rolls_back and previous.origin == "update" and record.properties == previous.previous_properties:
+    if record.properties == previous.properties:
+        origin = origin if rolls_back else previous.origin
+    elif rolls_back and record.properties != previous.previous_properties:
+        origin = "unknown"
+    elif rolls_back and previous.origin == "update":
         digests = (hash_properties(previous.properties), *digests)[:MAX_PAST_EVENTS]
-    if record.properties == previous.properties and not rolls_back:
-        origin = previous.origin
     stored_again = hash_properties(record.properties)
     return replace(
         record,
@@ -138,11 +146,7 @@ def _list_members_before_upgrade(
     services: Services, request: Request, previous: StoredSettings | None
 ) -> tuple[str, ...]:
     """Return the desired members so far, if the protection was on and release 0.10 or earlier has stored that."""
-    if (
-        not previous
-        or previous.origin
-        or str(dict(previous.properties).get("ProtectMachines")).lower() != "true"
-    ):
+    if not previous or previous.origin or not has_protection_enabled(previous.properties):
         return ()
     return next(iter(services.state_store.read_state(request.prefix)[0].reconciled_member_lists), ())
 
