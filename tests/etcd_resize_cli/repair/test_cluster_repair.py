@@ -1,16 +1,19 @@
-"""Test how ``repair`` moves the leadership away from a slow leader, and renews expired certificates."""
+"""Test the repairs of a running cluster, and how the command sends them to etcd."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import ReadTimeoutError
 
+from etcd_resize.errors import Retryable
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair import cluster_connection, cluster_repair
 from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_problems, build_report
 from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
 from tests.support.fakes.situations import parse_situation
@@ -65,3 +68,19 @@ def test_expired_certificates_are_renewed_although_they_hide_the_quorum(
     repair.perform()
     assert isinstance(send_request.call_args.args[2], RenewStackCertificates)
     assert fetch_report.called
+
+
+@pytest.mark.parametrize("is_change", [True, False], ids=["removal", "read"])
+def test_only_a_read_is_sent_again_after_a_lost_response(
+    monkeypatch: pytest.MonkeyPatch, *, is_change: bool
+) -> None:
+    """The cluster may have changed since the safety rule has allowed the removal."""
+    invoke = Mock(side_effect=ReadTimeoutError(endpoint_url="lambda"))
+    monkeypatch.setattr(cluster_connection, "invoke_function", invoke)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    gateway = cluster_connection.create_etcd_proxy_client(Mock(), Mock()).connect(
+        ["http://10.0.0.2:2379"], None, None
+    )
+    with suppress(ReadTimeoutError, Retryable):
+        gateway.remove(Member(2, "etcd-2", ())) if is_change else gateway.view()
+    assert invoke.call_count == 1 if is_change else invoke.call_count > 1

@@ -89,7 +89,7 @@ def test_only_the_required_calls_to_aws_can_fail_the_report(
     ("probe", "is_unknown"),
     [
         ("is_serving_v2_api", lambda report: report["members"][0]["serves_v2"] is None),
-        ("fetch_metrics", lambda report: not report["links"]["broken"]),
+        ("fetch_metrics", lambda report: len(report["links"]["unmeasured"]) == 3),
         ("call_kv_service", lambda report: report["paused_patroni"] is None),
     ],
 )
@@ -98,6 +98,8 @@ def test_no_probe_can_fail_the_report(
 ) -> None:
     """Regression test: in a Python without ``os.memfd_create``, the report said that no member answers."""
     monkeypatch.setattr("etcd_resize.planning.v2_api.is_supported_by", lambda _: True)
+    monkeypatch.setattr(FakeGateway, "call_kv_service", lambda *_: SimpleNamespace(kvs=[]))
+    assert not is_unknown(serialize_report(world.build_health_report()))
     monkeypatch.setattr(FakeGateway, probe, raise_error(AttributeError("memfd_create")))
     report = serialize_report(world.build_health_report())
     assert (report["state"], len(report["members"])) == ("healthy", 3)

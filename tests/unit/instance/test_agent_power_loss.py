@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -15,6 +16,7 @@ INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
 POWER_LOSS_STUB = """#!/bin/sh
 {program} "$@"
 echo >>steps
+echo "${{0##*/}} $*" >>operations
 [ $(wc -l <steps) != {step} ] || kill -KILL 0
 """
 ETCDUTL_STUB = """#!/bin/sh
@@ -61,6 +63,22 @@ class FakeInstance:
     def count_file_operations(self) -> int:
         return len((self.root / "steps").read_text())
 
+    def list_unsynced_renames(self, before: str = "") -> list[str]:
+        """Return the targets of the renames that a power loss could undo at the end, or before this operation."""
+        unsynced: list[Path] = []
+        for line in (self.root / "operations").read_text().splitlines():
+            if before and re.fullmatch(before, line):
+                break
+            program, *names = line.split()
+            paths = [(self.root / name).resolve() for name in names]
+            if program == "mv":
+                unsynced.append(paths[-1])
+            elif program == "sync":  # Without arguments, it syncs all directories.
+                unsynced = [target for target in unsynced if paths and target.parent not in paths]
+        else:
+            assert not before, f"no operation matches {before}"
+        return [str(target.relative_to(self.root)) for target in unsynced]
+
     def read_effective_command(self) -> str:
         """Return the join command with which etcd would start now, or an empty string if etcd would not start."""
         join = self.root / "join"
@@ -91,3 +109,23 @@ def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: 
         assert written.read_text().startswith("old\nsnapshot restore")
         assert (tmp_path / "data.left/snap/db").read_text() == "old\n"
     assert {path.name for path in (tmp_path / "data").iterdir()} == {"member"}
+
+
+@pytest.mark.parametrize("restore", ["", f"{OWN_DATA_SOURCE} 1000"], ids=["join", "restore"])
+def test_data_is_durably_in_place_before_etcd_may_start(restore: str, tmp_path: Path) -> None:
+    """The data can be on another volume than the join file, so only a sync keeps their changes in order."""
+    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    state = "new" if restore else "existing"
+    instance.run(
+        "./agent.sh", order=build_join_command(INITIAL_CLUSTER, state, restore=restore, token="etcd-1")
+    )
+    assert instance.list_unsynced_renames(before=r"mv \S+ (\S*/)?join") == []
+    assert instance.list_unsynced_renames() == []
+
+
+def test_first_mark_of_the_data_is_durable(tmp_path: Path) -> None:
+    """Without the mark, a member that has lost its data would start again with an empty directory."""
+    instance = FakeInstance(tmp_path, 0)
+    instance.run("./data.sh", "mark")
+    assert (tmp_path / "joined").exists()
+    assert instance.list_unsynced_renames() == []

@@ -11,6 +11,7 @@ import io
 import json
 import sys
 import tarfile
+from configparser import ConfigParser
 from contextlib import nullcontext
 from dataclasses import replace
 from http.client import IncompleteRead
@@ -24,6 +25,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest, shorten_message
+from etcd_resize.instance import instance_files
 from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
@@ -304,3 +306,14 @@ def test_the_package_is_installed_in_the_version_that_the_user_wants() -> None:
         "install --yes etcd-server=3.5.16-4 etcd-client &&"
         in parse_mime_parts(render(SPEC, base))[-1][1].decode()
     )
+
+
+def test_only_a_volume_with_a_write_ahead_log_starts_etcd_when_it_is_mounted() -> None:
+    """An operator may be about to copy the member's data to an empty volume."""
+    spec = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd")
+    files = instance_files.build_agent_files_with_etcd_wrapper(
+        spec, "etcd.service", {"ETCD_DATA_DIR": "/srv/etcd"}, "/usr/bin/etcd", "/opt/etcd"
+    )
+    unit = ConfigParser()
+    unit.read_string(files[f"/etc/systemd/system/{instance_files.VOLUME_UNIT}.service"])
+    assert unit["Unit"]["ConditionPathExists"] == "/srv/etcd/member/wal"

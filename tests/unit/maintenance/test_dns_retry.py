@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from etcd_resize.handlers import health
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
@@ -43,6 +45,27 @@ def test_alarm_has_its_metric_until_a_retry_succeeds_without_taking_the_lock(wor
     assert world.zone.list_addresses(DOMAIN) == world.voter_addresses
     assert len(world.zone.records) == 12
     assert world.bucket.read_state(STATE_PREFIX) == stored
+
+
+def test_scheduled_health_check_retries(world: NamedStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    environment = {"STATE_PREFIX": STATE_PREFIX, "SNAPSHOT_RATE": "rate(1 hour)", "METRICS": "all"}
+    environment |= {"SNAPSHOT_MAX_AGE_HOURS": "0", "SNAPSHOT_CHECK": "off", "HEAL_AFTER_MINUTES": "0"}
+    for name, value in (environment | {"REFRESH_DAYS": "0", "REFRESH_HOUR": "Tue 03:00"}).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(health, "create_services", world.create_services)
+    assert world.zone.list_addresses(DOMAIN) != world.voter_addresses
+    health.handler({}, SimpleNamespace(aws_request_id="r-1"))
+    assert world.zone.list_addresses(DOMAIN) == world.voter_addresses
+
+
+def test_update_withdraws_no_address_for_the_view_of_another_cluster() -> None:
+    """A member that starts again without its data can form a cluster of its own, with a quorum."""
+    world = NamedStack()
+    world.resize(3)
+    world.send_settings_event(StabilizationSeconds="6")
+    world.etcd.cluster_id, world.etcd.members = 0xABC, world.etcd.members[:1]
+    world.reconcile(world.member_entries)
+    assert world.zone.list_addresses(DOMAIN) == world.addresses
 
 
 def test_nothing_is_written_without_a_recorded_failure(world: NamedStack) -> None:

@@ -259,6 +259,20 @@ def test_flapping_members_are_awaited() -> None:
     assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
 
 
+def test_unhealthy_moment_restarts_the_stabilization() -> None:
+    world = FakeStack(settings={"StabilizationSeconds": "20"})
+    members = world.create_cluster(5)
+    flapping, since = world.etcd.voters[1].id, dict[int, float]()
+
+    def fail_briefly_after_the_first_removal() -> None:
+        since.setdefault(len(world.etcd.voters), world.clock.now)
+        world.etcd.down = {flapping} if 10 <= world.clock.now - since.get(4, world.clock.now) < 16 else set()
+
+    world.clock.ticks.append(fail_briefly_after_the_first_removal)
+    world.send_cluster_event(members[:2], "shrink")
+    assert since[3] - since[4] >= 16 + 20
+
+
 def test_removals_are_spaced_by_stabilization_time() -> None:
     world = FakeStack(settings={"StabilizationSeconds": "5"})
     members = world.create_cluster(4)
