@@ -32,6 +32,7 @@ from etcd_resize_cli.diagnosis import (
     summary,
     v2_keys,
 )
+from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.json_status import build_status_document
 from etcd_resize_cli.diagnosis.progress import fetch_current_step
@@ -174,6 +175,10 @@ def print_problems_and_advice(
     ).record_problems_and_describe_failed_fix(problems):
         print(f"\n{failed_attempt}")
     elif command := findings.choose_next_command(problems, format_global_options(arguments)):
+        if findings.needs_connection(problems):
+            connect = format_actions([Subcommand(("connect",))], format_global_options(arguments))
+            print("\nRun etcdctl on an instance in the VPC. To point it to this cluster, first run:")
+            print(f'  eval "$({connect})"')
         print(f"\nNext: {command}")
     elif obstacle := next((problem.obstacle for problem in problems if problem.obstacle), ""):
         print(f"\nNo command can help yet: {obstacle}.")

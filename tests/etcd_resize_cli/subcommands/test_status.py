@@ -89,3 +89,16 @@ def test_wait_needs_a_number_of_seconds(seconds: str, capsys: pytest.CaptureFixt
     with pytest.raises(SystemExit):
         FakeAccount("etcd").run_command("status", "--wait", seconds)
     assert "is not a whole number from 0 to 86400" in capsys.readouterr().err
+
+
+def test_advice_for_etcdctl_says_how_to_reach_the_cluster(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    problem = {"kind": "downgrade", "text": "a downgrade is enabled", "command": "etcdctl downgrade cancel"}
+    monkeypatch.setitem(REPORT, "findings", {"problems": [problem], "warnings": []})
+    FakeAccount("orders").run_command("status", "--stack", "orders")
+    assert capsys.readouterr().out.endswith(
+        'eval "$(etcd-resize --stack orders connect)"\n\nNext: etcdctl downgrade cancel\n'
+    )
+    FakeAccount("orders").run_command("list", "--json")
+    assert json.loads(capsys.readouterr().out)[0]["next"] == "etcd-resize --stack orders status"
