@@ -173,6 +173,8 @@ def _add_settings(text: str, name: str, settings: Settings) -> str:
     document, expected = tomlkit.parse(text), tomllib.loads(text)
     for root in (document, expected):
         root.setdefault("version", FORMAT_VERSION)
+    if not isinstance(expected.get(name, {}), dict):
+        raise ValueError(f"{name} is a setting, and not an environment")  # noqa: TRY004 - it is input
     is_new_table = "parameters" not in expected.get(name, {}).get("deploy", {})
     expected.setdefault(name, {}).setdefault("deploy", {}).setdefault("parameters", {}).update(settings)
     # tomlkit would put a new table behind those of the same environment, and so below the comment of the next table.

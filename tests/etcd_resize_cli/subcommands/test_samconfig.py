@@ -300,3 +300,8 @@ def test_parameter_is_not_taken_for_a_vpc(run: Run, capsys: pytest.CaptureFixtur
     with pytest.raises(SystemExit):
         run("--save", "ClusterSize=5")
     assert "This command takes no stack parameters" in capsys.readouterr().err
+
+
+def test_top_level_setting_is_not_taken_for_an_environment(run: Run, file: Path) -> None:
+    file.write_text(f"owner = 1\n{SHIPPED}", encoding="utf-8")
+    assert "owner is a setting" in run("--save", "--config-env", "owner", "--stack", "a")[2]
