@@ -13,7 +13,7 @@ from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
 from etcd_resize.planning import resize
-from etcd_resize.planning.health.causes import explain_learner
+from etcd_resize.planning.health.causes import explain_learner, find_causes
 from etcd_resize.planning.health.evidence import collect_evidence
 from etcd_resize.planning.health.links import build_peer_links, map_metrics_to_hosts
 from etcd_resize.planning.health.trends import update_history
@@ -182,7 +182,31 @@ class ResizeObserver:
             )
         return view
 
-    def format_console_output_hint(self) -> str:
+    def format_failure_hints(self) -> str:
+        """Return what the instances know about a failed resize, as clauses to append to its error message."""
+        return self._format_causes_of_unhealthy_voters() + self._format_console_output_hint()
+
+    def _format_causes_of_unhealthy_voters(self) -> str:
+        """Ask the agents of the unhealthy voters for the cause, which a rollback deletes with a new instance."""
+        view = self._last_view
+        hosts = (
+            {host for voter in view.voters if not voter.health.serving for host in voter.hosts}
+            if view
+            else ()
+        )
+        identities = [
+            desired.identity for desired in self._desired_members if desired.identity.address in hosts
+        ]
+        try:
+            statuses = self._services.proxy.get_instance_statuses(identities)
+        except (Refused, Retryable) as error:
+            logger.warning("cannot examine the unhealthy members: %s", error)
+            return ""
+        members = [collect_evidence(identity, view, statuses, {}, HealthHistory()) for identity in identities]
+        causes = (cause for cause in find_causes(members, None) if cause.kind != "unknown")
+        return "".join(f"; on {cause.member}, {cause.text}" for cause in causes)
+
+    def _format_console_output_hint(self) -> str:
         """Quote the most telling line of an unreachable instance's EC2 console, for use in an error message.
 
         The console is the only place that can show why the instance does not respond. The result is empty if there

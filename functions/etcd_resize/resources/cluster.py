@@ -147,7 +147,7 @@ def resize_cluster(
     except OutOfTime:
         raise
     except GaveUp as reason:
-        hint = observer.format_console_output_hint()
+        hint = observer.format_failure_hints()
         raise Refused(reason.problem.text + hint, reason.problem.remedy) from reason
     if view:
         revoke_certificates_of_removed_members(stack, gateway, view)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import LearnerBehind, OutOfTime, Retryable, Unanswered, Unfinished
+from etcd_resize.errors import LearnerBehind, OutOfTime, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.load import CpuSample
@@ -146,3 +146,16 @@ def test_failed_examination_does_not_fail_a_slow_join(monkeypatch: pytest.Monkey
     monkeypatch.setattr(Gateway, "examine_with_statuses", examine)
     world.reconcile([*world.member_entries, world.launch_member("etcd-2")])
     assert (examine.call_count, len(world.etcd.voters)) == (2, 2)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_reason_names_the_cause_if_a_new_member_fails_just_after_its_promotion(size: int) -> None:
+    world, new = MonitoredStack(size, boot_seconds=0), size + 1
+    members = [
+        *world.member_entries,
+        world.launch_member(f"etcd-{new}"),
+        world.launch_member(f"etcd-{new + 1}"),
+    ]
+    world.call_after_change(f"promote etcd-{new}", lambda: world.stop_etcd(new, disk_free_bytes=0))
+    with pytest.raises(Refused, match=f"on etcd-{new}, its disk is full"):
+        world.send_cluster_event(members, "growth")
