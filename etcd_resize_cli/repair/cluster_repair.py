@@ -30,6 +30,7 @@ from etcd_resize_cli.diagnosis.actions import REPAIR
 from etcd_resize_cli.diagnosis.checks.database import check_database_space
 from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members
 from etcd_resize_cli.diagnosis.checks.stack import PROVIDER_ERRORS_ALARM, find_orphaned_instances
+from etcd_resize_cli.diagnosis.observation import observe_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -191,7 +192,15 @@ def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, i
     """Terminate orphaned instances, and then delete their stacks and network interfaces.
 
     The instances must go first, because a stack cannot delete a network interface that is in use.
+
+    The cluster is examined again, because an update may have made them members while the user was asked for
+    confirmation. Raise CommandError unless all of them are still orphaned.
     """
+    situation = observe_cluster(account, get_stack(account, stack.id))
+    if not {*instances} <= {instance.id for instance in find_orphaned_instances(situation)}:
+        raise CommandError(
+            "the cluster has changed meanwhile, so no instance was deleted: run etcd-resize status"
+        )
     ec2 = account.client("ec2")
     instance_power.disable_instance_protection(ec2, instances)
     addresses = {

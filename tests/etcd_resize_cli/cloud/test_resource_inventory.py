@@ -20,6 +20,7 @@ from etcd_resize_cli.cloud.resource_inventory import (
     StackResource,
 )
 from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
 from tests.support.fakes.situations import parse_situation
 
@@ -159,6 +160,31 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
     ]
 
 
+HEALTHY_REPORT = {"state": "healthy", "members": [{"id": "1", "healthy": True}]}
+LEFTOVER = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
+
+
+@pytest.mark.parametrize("change", ["it has joined", "an update has begun", "the cluster is degraded"])
+def test_leftover_instance_stays_if_the_cluster_changes_during_the_confirmation(
+    monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    account = Mock()
+    (repair,) = cluster_repair.plan_cluster_repairs(
+        account, ROOT_STACK, parse_situation(HEALTHY_REPORT, [LEFTOVER])
+    )
+    joined = {"id": "2", "healthy": True, "name": "etcd-2", "endpoint": f"http://{LEFTOVER.address}:2379"}
+    situation = {
+        "it has joined": parse_situation({**HEALTHY_REPORT, "members": [joined]}, [LEFTOVER]),
+        "an update has begun": parse_situation(HEALTHY_REPORT, [LEFTOVER], status="UPDATE_IN_PROGRESS"),
+        "the cluster is degraded": parse_situation({**HEALTHY_REPORT, "state": "degraded"}, [LEFTOVER]),
+    }[change]
+    monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: ROOT_STACK)
+    monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: situation)
+    with pytest.raises(CommandError, match="so no instance was deleted"):
+        repair.perform()
+    assert account.client().method_calls == []
+
+
 def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -180,12 +206,10 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     monkeypatch.setattr(
         member_stacks, "delete_orphaned_member_stacks", lambda *_: events.append("delete the stack")
     )
-    leftover = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
-    (repair,) = cluster_repair.plan_cluster_repairs(
-        account,
-        stack,
-        parse_situation({"state": "healthy", "members": [{"id": "1", "healthy": True}]}, [leftover]),
-    )
+    situation = parse_situation(HEALTHY_REPORT, [LEFTOVER])
+    (repair,) = cluster_repair.plan_cluster_repairs(account, stack, situation)
+    monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: stack)
+    monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: situation)
     repair.perform()
     assert events == ["release", "running", "terminate", "shutting-down", "terminated", "delete the stack"]
 
