@@ -36,7 +36,6 @@ UNUSED_PERMISSIONS = {
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
-    ("ec2:DescribeInstanceStatus", ""): "only when the members of a stack that is deleted do not answer",
     (
         "cloudformation:DescribeStacks",
         "-Member*",
@@ -95,7 +94,10 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         if name == "Health" and not playground.in_vpc_prefix:  # Without a name server, no name is checked.
             retries.add(("route53:ListResourceRecordSets", ""))
         moves = SUBNET_MOVE_PERMISSIONS if name == "Network" else set()
-        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves, name
+        fencing = (
+            {("ec2:DescribeInstanceStatus", "")} if name == "Health" else set()
+        )  # Only after a recovery.
+        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves | fencing, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 
