@@ -15,8 +15,6 @@ from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, get_record_key
 from etcd_resize.planning.dns import build_dns_records
 
-UNUSED_ZONE_REMEDY = "associate that zone with the VPC, or set HostedZoneId to the ID of the private zone"
-
 
 @dataclass(frozen=True)
 class ZoneMove:
@@ -26,6 +24,8 @@ class ZoneMove:
     target: ZoneSummary
     vpc_zones: tuple[ZoneSummary, ...]
     """The private zones that are associated with the VPC before the update."""
+    old_zone_id: str = ""
+    """The zone that has the names before the update, or empty if it has been deleted."""
     own_zone_id: str = ""
     """The zone that the stack has created and will try to delete, or empty if the names are in a zone of the user."""
     foreign_names: tuple[str, ...] = ()
@@ -40,6 +40,18 @@ class ZoneMove:
             if zone.contains(self.domain) and (zone.id != self.own_zone_id or self.foreign_names)
         )
         return max(zones, key=lambda zone: len(zone.name), default=None)
+
+    @property
+    def is_proven_by_association(self) -> bool:
+        """Return whether the VPC's zones show that it will use the target.
+
+        If the VPC reaches the old zone without an association, it may do so through a resolver rule, which takes
+        precedence over its own zones.
+        """
+        return self.answering_zone == self.target and self.old_zone_id in {
+            "",
+            *(zone.id for zone in self.vpc_zones),
+        }
 
 
 def find_competing_zone_problem(move: ZoneMove) -> Problem | None:
@@ -63,9 +75,27 @@ def find_competing_zone_problem(move: ZoneMove) -> Problem | None:
 
 
 def build_unused_zone_problem(move: ZoneMove) -> Problem:
-    """Describe a target zone that is not associated with the VPC, and whose probe record did not resolve there."""
+    """Describe a target zone whose probe record did not resolve in the VPC."""
+    if move.target in move.vpc_zones:
+        return Problem(
+            "refused",
+            f"the VPC did not resolve a new record in the zone {move.target}, although it is associated with it",
+            f"check whether a resolver rule or your own DNS servers forward {move.domain} elsewhere",
+        )
     text = f"the VPC is not associated with the zone {move.target}, and did not resolve a new record in it"
-    return Problem("refused", text, UNUSED_ZONE_REMEDY)
+    return Problem(
+        "refused", text, "associate that zone with the VPC, or set HostedZoneId to the ID of the private zone"
+    )
+
+
+def format_association_warning(move: ZoneMove) -> str:
+    """Return a warning if the VPC is not associated with the target zone, or otherwise an empty string."""
+    if move.target in move.vpc_zones:
+        return ""
+    return (
+        f"the VPC is not associated with the zone {move.target}, so associate it, unless a resolver rule, a Route 53"
+        " profile or the public DNS is meant to serve the names"
+    )
 
 
 def choose_probe_name(move: ZoneMove, label: str) -> str | None:

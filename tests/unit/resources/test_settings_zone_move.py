@@ -97,8 +97,18 @@ def test_zone_behind_a_resolver_rule_is_accepted(users_zone: str) -> None:
     world = create_stack(users_zone)
     zone = world.route53.create_zone("ZNEW", PARENT, is_associated=False)
     zone.is_forwarded = True
-    assert "resolves only if a resolver rule" in move_and_get_warnings(world)
+    assert "so associate it, unless a resolver rule" in move_and_get_warnings(world)
     assert zone.missed_names == []
+
+
+def test_associated_zone_is_refused_while_a_resolver_rule_leads_to_the_old_one() -> None:
+    world = create_stack(PARENT)
+    old_zone = world.route53.zones["ZOLD"]
+    old_zone.is_associated, old_zone.is_forwarded = False, True
+    world.route53.create_zone("ZNEW", "internal")
+    assert "although it is associated with it: check whether a resolver rule" in assert_move_is_refused(world)
+    old_zone.is_forwarded = False
+    assert move_and_get_warnings(world) == "none"
 
 
 @pytest.mark.parametrize(
@@ -116,7 +126,7 @@ def test_uncertain_answer_only_warns(obstacle: str, monkeypatch: pytest.MonkeyPa
     if obstacle == "proxy fails":
         failure = Mock(side_effect=Unreached("throttled"))
         monkeypatch.setattr("etcd_resize.etcd.proxy_client.ProxyClient.can_resolve", failure)
-    assert "ZNEW" in move_and_get_warnings(world)
+    assert "it is unknown whether the VPC uses the zone ZNEW" in move_and_get_warnings(world)
 
 
 @pytest.mark.parametrize("users_zone", ["", "internal"], ids=["own zone", "user's zone"])

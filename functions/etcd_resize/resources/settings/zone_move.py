@@ -42,31 +42,27 @@ def check_zone_move(stack: Stack, state: State) -> str:
     if not (state.members and keeps_domain) or target_id in {"", before.get("HostedZoneId")}:
         return ""
     try:
-        move, has_old_zone = retry_until_permitted(
+        move = retry_until_permitted(
             stack.services, lambda: _observe_move(stack, state, before.get("HostedZoneId", ""), target_id)
         )
         # Route 53 itself refuses a domain outside the zone, when the names are published.
-        if move.answering_zone == move.target or not move.target.contains(domain):
+        if move.is_proven_by_association or not move.target.contains(domain):
             return ""
         problem = zone_move.find_competing_zone_problem(move)
-        if has_old_zone and not problem:
+        if move.old_zone_id and not problem:
             problem = _probe_target_zone(stack.services, move, min(state.addresses))
     except (Refused, Retryable) as reason:
         return (
             f"it is unknown whether the VPC uses the zone {target_id} ({reason.problem.text}),"
             f" so check that {domain} still resolves there"
         )
-    if problem and has_old_zone:
+    if problem and move.old_zone_id:
         raise Refused.from_problem(problem)
-    return str(
-        problem
-        or f"the VPC is not associated with the zone {move.target}, so {domain} resolves only if a resolver rule,"
-        " a Route 53 profile or the public DNS leads to that zone"
-    )
+    return str(problem or zone_move.format_association_warning(move))
 
 
-def _observe_move(stack: Stack, state: State, previous_id: str, target_id: str) -> tuple[ZoneMove, bool]:
-    """Describe the move, and return whether the old zone still exists. Raise Refused if AWS does not answer.
+def _observe_move(stack: Stack, state: State, previous_id: str, target_id: str) -> ZoneMove:
+    """Read the zones that decide whether the move can work. Raise Refused if AWS does not answer.
 
     ``previous_id`` is the previous value of ``HostedZoneId``, which is empty for the stack's own zone.
     """
@@ -85,13 +81,15 @@ def _observe_move(stack: Stack, state: State, previous_id: str, target_id: str) 
     ]
     old_id = next(filter(None, old_ids), "")
     records = _list_records_if_zone_exists(services.open_hosted_zone(old_id), domain) if old_id else None
-    if records is None or previous_id or old_id == target_id:
-        return move, records is not None
+    if records is None:
+        return move
+    if previous_id or old_id == target_id:  # The stack cannot delete its zone while the names are in it.
+        return replace(move, old_zone_id=old_id)
     members = [MemberNames(old_id, domain, managed.name, "", "") for managed in state.members]
     foreign_names = zone_move.list_foreign_names(
         records, [*members, *state.dns_names], tls=stack.settings.tls_settings is not None
     )
-    return replace(move, own_zone_id=old_id, foreign_names=tuple(foreign_names)), True
+    return replace(move, old_zone_id=old_id, own_zone_id=old_id, foreign_names=tuple(foreign_names))
 
 
 def _list_records_if_zone_exists(zone: HostedZone, domain: str) -> list[DnsRecord] | None:
@@ -106,10 +104,10 @@ def _list_records_if_zone_exists(zone: HostedZone, domain: str) -> list[DnsRecor
 def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Problem | None:
     """Write a temporary record into the target zone, and return a problem if the VPC certainly does not resolve it.
 
-    Its name is new each time, because resolvers cache a miss. Raises Refused or Retryable if a call fails.
+    Its name is new each time, because resolvers cache a miss. Raises Refused or Retryable if the result is unknown.
     """
     if not (name := zone_move.choose_probe_name(move, PROBE_LABEL_PREFIX + token_hex(4))):
-        return None
+        raise Refused("the stack's own zone has the same name, so no lookup can test it", remedy="")
     logger.info("%scheck the zone: %s", PLAN_LOG_PREFIX, Wait("probe", f"Route 53 is publishing {name}"))
     zone, clock = services.open_hosted_zone(move.target.id), services.clock
     record = {"Name": name, "Type": "A", "TTL": DNS_TTL_SECONDS, "ResourceRecords": [{"Value": address}]}
@@ -124,9 +122,10 @@ def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Prob
             check_in_sync, (Retryable,), PROPAGATION_TIMEOUT_SECONDS, PROBE_INTERVAL_SECONDS, clock
         )
         for _ in range(PROBE_LOOKUPS):
-            # If the old names are missed, too, the miss of the probe says nothing about the zone.
-            if services.proxy.can_resolve(name) or not services.proxy.can_resolve(move.domain):
+            if services.proxy.can_resolve(name):
                 return None
+            if not services.proxy.can_resolve(move.domain):
+                raise Refused("the VPC has resolved neither a new record in it nor the old names", remedy="")
             clock.sleep(PROBE_INTERVAL_SECONDS)
         return zone_move.build_unused_zone_problem(move)
     finally:
