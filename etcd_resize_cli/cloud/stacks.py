@@ -324,10 +324,12 @@ def require_operable(stack: Stack) -> Stack:
     if stack.status in NEVER_CREATED_STATUSES:
         raise build_never_created_error(stack.name)
     if stack.status in INCOMPLETE_STATUSES:
-        raise CommandError(
-            f"the stack {stack.name} is in {stack.status}, and can only be deleted: run etcd-resize delete, which"
-            " takes a last snapshot if there is data"
+        remedy = (
+            errors.FAILED_DELETION_REMEDY
+            if stack.status == "DELETE_FAILED"
+            else "run etcd-resize delete, which takes a last snapshot if there is data"
         )
+        raise CommandError(f"the stack {stack.name} is in {stack.status}, and can only be deleted: {remedy}")
     return stack
 
 
@@ -382,6 +384,9 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     try:
         response = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:
+        if stack.status == "DELETE_FAILED":
+            text = f"the failed deletion has removed the function {function}: {errors.FAILED_DELETION_REMEDY}"
+            raise CommandError(text, "stack", errors.DELETE_COMMAND) from missing
         raise CommandError(
             f"there is no function {function}: if the first deploy has failed, or if the stack runs an"
             " earlier release, run etcd-resize deploy",

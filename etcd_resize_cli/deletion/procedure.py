@@ -161,7 +161,7 @@ class _Deletion:
             _warn_about_abandoned_resources(account, stack, console)
             deleted = try_delete("FORCE_DELETE_STACK")
         if not deleted:
-            raise CommandError(failure_report.explain_last_failure(account, stack.id))
+            raise CommandError(failure_report.explain_last_failure(account, stack.id, "DELETE_FAILED"))
 
     def _require_saved_data_after_attempt(
         self, health: HealthReport | None, earlier_state: State | None

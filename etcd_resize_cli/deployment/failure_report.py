@@ -20,12 +20,13 @@ from etcd_resize_cli.cloud.stack_failures import (
 )
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE
 
 
-def explain_last_failure(account: Account, stack: str) -> str:
-    """Return a text that explains the most recent failure of a stack operation, and what to do about it."""
+def explain_last_failure(account: Account, stack: str, status: str = "") -> str:
+    """Return a text that explains the most recent failure of a stack operation, and what to do in this ``status``."""
     failures = find_last_failures(account.client("cloudformation"), stack)
-    explanation = format_failures(failures) or f"nothing has failed in the stack {stack}"
+    explanation = format_failures(failures, status) or f"nothing has failed in the stack {stack}"
     return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
 
 
@@ -92,14 +93,17 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
     return ""
 
 
-def format_failures(failures: list[StackFailure]) -> str:
-    """Format each failure with its time, stack and resource, and add the remedy if one is known."""
+def format_failures(failures: list[StackFailure], status: str = "") -> str:
+    """Format each failure with its time, stack and resource, and add a remedy that works in the stack's ``status``."""
+    table = [
+        advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and status == "DELETE_FAILED")
+    ]
     lines = []
     for failure in failures:
         lines += [
             f"{failure.at.astimezone():%Y-%m-%d %H:%M:%S}  {failure.stack} {failure.resource}".rstrip(),
             failure.message,
         ]
-        if hint := look_up_remedy(failure.message).remedy:
+        if hint := look_up_remedy(failure.message, table).remedy:
             lines.append(f"What to do: {hint}")
     return "\n".join(lines)

@@ -219,6 +219,8 @@ def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, i
             f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
         )
     member_stacks.delete_orphaned_member_stacks(account, stack)
+    if not stack.was_created:  # Such a stack has no outputs, and has replaced no member.
+        return
     # After a replacement, the member's stack still exists, but has dropped the interface that it could not delete.
     filters = [{"Name": f"tag:{PROVIDER_TAG}", "Values": [stack.get_output("Provider")]}]
     for interface in paginate(ec2, "describe_network_interfaces", "NetworkInterfaces", Filters=filters):

@@ -105,7 +105,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(*filter(None, (change, step)), sep="\n")
     if summary.is_failed_status(stack.status):
-        reasons = failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}")
+        reasons = failure_report.format_failures(failures, stack.status).removesuffix(
+            f": {CHECK_STATUS_REMEDY}"
+        )
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")
         boundary = failure_report.describe_missing_boundary(stack)
         print(*filter(None, (reasons, boundary, stacks.describe_disabled_rollback(stack))), sep="\n")
@@ -115,8 +117,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             summary.format_snapshot_copy_age(situation.report),
             v2_keys.describe_snapshot_gap(situation.report),
             summary.format_patch_release_notice(situation.report),
+            summary.format_outdated_members_notice(stack.outputs),
         )
-        for text in filter(None, (*notes, summary.format_outdated_members_notice(stack.outputs))):
+        for text in filter(None, () if stack.status == "DELETE_FAILED" else notes):
             print(f"\n{text}")
     print_problems_and_advice(account, name, situation, arguments)
     return 0 if _has_settled(situation, arguments) else 1

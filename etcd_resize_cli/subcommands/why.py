@@ -9,6 +9,7 @@ from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operati
 from etcd_resize_cli.cloud.stacks import describe_disabled_rollback, describe_missing_stack, find_stack
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis import summary
+from etcd_resize_cli.diagnosis.checks.stack import FINDINGS_BY_STACK_STATUS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
 
@@ -25,9 +26,13 @@ def run(account: Account, name: str, _: argparse.Namespace) -> int:
         and has_operation_after_failures(client, name, failures)
     ):
         print("A later change has succeeded, so this failure is resolved:")
-    report = failure_report.format_failures(failures) or "Nothing has failed."
+    report = failure_report.format_failures(failures, stack.status) or "Nothing has failed."
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
+    if (
+        stack.status == "DELETE_FAILED"
+    ):  # The reasons of earlier releases advise commands that need the functions.
+        report += f"\nNow {FINDINGS_BY_STACK_STATUS[stack.status]}"
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)

@@ -34,7 +34,7 @@ FINDINGS_BY_STACK_STATUS = {
     "CREATE_FAILED": Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),
     "DELETE_FAILED": Finding(
         "stack",
-        "the stack can only be deleted, and its instances may still have the data",
+        "the stack can no longer be repaired or updated, and its instances may still have the data",
         FAILED_DELETION_REMEDY,
         (_DELETE,),
     ),

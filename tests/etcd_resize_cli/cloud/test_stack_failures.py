@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest.mock import Mock
@@ -176,6 +177,9 @@ def test_failure_report_includes_advice_for_known_aws_errors() -> None:
         FakeCloudFormation(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
     )
     assert format_failures(failed).splitlines()[1:] == [ERROR_MESSAGE]
+    without_function = [replace(failed[0], message="Function not found")]
+    assert "etcd-resize repair" in format_failures(without_function, "UPDATE_ROLLBACK_FAILED")
+    assert "etcd-resize repair" not in format_failures(without_function, "DELETE_FAILED")
     known = StackFailure(failed[0].at, "etcd", "Instance", "Invalid BASE64 encoding of user data")
     assert format_failures([known]).splitlines()[1:] == [
         known.message,

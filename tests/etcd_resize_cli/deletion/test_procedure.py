@@ -223,6 +223,9 @@ def test_failed_creation_loses_only_its_unprotected_instances(*, is_protected: b
     with suppress(CommandError):
         account.run_delete()
     assert account.list_remaining_instances() == (["i-1"] if is_protected else [])
+    account.status = "ROLLBACK_FAILED"
+    account.run_delete("--without-snapshot")
+    assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])
 
 
 @pytest.mark.parametrize("is_protected", [True, False])
