@@ -117,13 +117,13 @@ class DerivedOutputs(Mapping[str, str]):
         return parameters.get("HostedZoneId", "") if domain else "", domain
 
     def _find_endpoints(self) -> str:
-        """Return the client URLs after the last reconciliation, with DNS names if all certificates have them."""
+        """Return the client URLs after the last reconciliation, with DNS names if clients can use them."""
         state, domain = self._read_state(), self.get("Domain")
         addresses = dict(state.response).get("Endpoints", "")
         has_names = self._parameters.get("Tls") == "off" or all(
             managed.launch_settings.get("Domain") == domain for managed in state.members
         )
-        if addresses and domain and has_names:
+        if addresses and domain and has_names and not state.dns_names_unresolvable:
             return format_dns_endpoints(state, domain)
         return addresses or ",".join(state.endpoints)
 

@@ -299,7 +299,8 @@ def describe_disabled_rollback(stack: Stack) -> str:
     if stack.status != UPDATE_FAILED_STATUS:
         return ""
     remedy = (
-        "AWS cannot roll back express mode, so undo your change, and run sam deploy --express"
+        "AWS cannot roll back express mode, so deploy the previous parameters with sam deploy --express"
+        " --disable-rollback"
         if stack.is_express
         else f"To roll it back, run aws cloudformation rollback-stack --stack-name {stack.name}"
     )

@@ -6,6 +6,7 @@ Only this package imports boto3. This module creates the clients, retries calls,
 from __future__ import annotations
 
 import logging
+import re
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -144,6 +145,12 @@ def get_error_code(problem: BaseException | None) -> str:
     """
     error = problem.__cause__ if isinstance(problem, Refused) else problem
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
+
+
+def parse_busy_stack_status(error: Refused) -> str:
+    """Return the status of the running operation for which CloudFormation has refused an update, or an empty string."""
+    match = re.search(r"is in (\w+_IN_PROGRESS) state", error.problem.text)
+    return match[1] if match else ""
 
 
 def is_outage_error(error: BaseException) -> bool:

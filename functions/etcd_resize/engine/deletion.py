@@ -15,7 +15,7 @@ from etcd_resize.errors import FAILED_DELETION_REMEDY, GaveUp, InvalidRequest, R
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, UPDATE_STATUS, ManagedMember, State
 from etcd_resize.planning import resize
 from etcd_resize.planning.rules import format_member_labels
 
@@ -193,18 +193,16 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
 def _is_update_cleaning_up(stack: Stack) -> bool:
     """Return whether CloudFormation is cleaning up after an update, rather than deleting the stack.
 
-    Right after an update, the status may be outdated. The cleanup therefore counts only if no answer shows a deletion
-    for as long as an answer can be outdated.
+    The status may be outdated, both right after an update and at the start of its cleanup. A status of an update
+    therefore counts only if no answer shows a deletion for as long as an answer can be outdated.
     """
     stacks, clock = stack.services.stacks, stack.services.clock
-    if stacks.describe(stack.name).status != UPDATE_CLEANUP_STATUS:
-        return False
     deadline = clock.monotonic() + OUTDATED_STATUS_TIMEOUT_SECONDS
-    while clock.monotonic() < deadline:
+    while (status := stacks.describe(stack.name).status) in {UPDATE_STATUS, UPDATE_CLEANUP_STATUS}:
+        if clock.monotonic() >= deadline:
+            return status == UPDATE_CLEANUP_STATUS
         clock.sleep(STATUS_POLL_INTERVAL_SECONDS)
-        if stacks.describe(stack.name).status == "DELETE_IN_PROGRESS":
-            return False
-    return True
+    return False
 
 
 def _take_final_snapshot(executor: StepExecutor) -> None:

@@ -22,6 +22,7 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import read_function_certificate_expiry
 from etcd_resize.engine import new_members
+from etcd_resize.engine.late_events import STALE_STATUS_SECONDS
 from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
@@ -128,6 +129,9 @@ def _add_stack_description(stack: Stack, observed: Observations) -> Observations
     """
     deployed = stack.services.stacks.describe(stack.name)
     size = int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
+    settings_age = observed.now - stack.stored_settings.lock.started_at
+    if size != stack.settings.size and settings_age < STALE_STATUS_SECONDS:
+        size = 0  # The description is from before the update that has just stored the settings.
     return replace(observed, deployed=deployed, size=size)
 
 

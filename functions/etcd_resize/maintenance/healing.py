@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from etcd_resize.aws import parse_busy_stack_status
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
@@ -66,6 +67,8 @@ def _run_automatic_action_if_safe(
         return act(report.view)
     except Refused as error:
         logger.warning("nothing is done automatically: %s", error)
+        if wait_step := wait_if_stack_busy(StackDescription(parse_busy_stack_status(error))):
+            return AutomationStatus(wait_step)
         return AutomationStatus(error.problem, (error.problem,), alarm)
 
 
@@ -276,9 +279,12 @@ def replace_outdated_members_if_due(
             replacement = build_replacement_parameters(stack, refreshing.stack)
             try:
                 services.stacks.update_parameters(stack.name, replacement, f"refresh-{now:.0f}")
-            except Refused:
+            except Refused as error:
                 current_stack = services.stacks.describe(stack.name)
-                wait_step = wait_if_stack_busy(current_stack)
+                # Unlike the description, the refusal cannot be outdated.
+                wait_step = wait_if_stack_busy(
+                    StackDescription(parse_busy_stack_status(error) or current_stack.status)
+                )
                 if not wait_step or replacement.items() <= current_stack.parameters.items():
                     raise
                 # Another update started first, so nothing was attempted. The record must be read again before the

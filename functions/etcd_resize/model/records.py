@@ -351,6 +351,8 @@ class State:
     dns_names_released: bool = False
     """Whether each member's records go with its stack, because the deletion of the whole stack can no longer be
     refused, or because the last update may be rolled back to release 0.2."""
+    dns_names_unresolvable: bool = False
+    """Whether the VPC did not resolve the names at the last event, so that the stack's endpoints are addresses."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 
 from etcd_resize.cloudformation import response
 from etcd_resize.compatibility import takeover
@@ -143,6 +144,11 @@ def _add_dns_names_and_find_obstacle(
         return (
             "Not all members have their DNS names in their certificates, so replace those that Outdated lists"
         )
-    if publisher.are_names_unresolvable(executor.deadline, is_rollback=is_rollback):
+    are_unresolvable = publisher.are_names_unresolvable(executor.deadline, is_rollback=is_rollback)
+    if (
+        are_unresolvable != stack.state.dns_names_unresolvable
+    ):  # The command needs this while the outputs are missing.
+        stack.lock.write_state(replace(stack.state, dns_names_unresolvable=are_unresolvable))
+    if are_unresolvable:
         return f"{domain} does not resolve in the VPC, so check its DNS settings, and deploy a change"
     return ""

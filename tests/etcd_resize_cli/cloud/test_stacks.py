@@ -24,6 +24,20 @@ def test_command_asks_to_wait_while_stack_operation_is_in_progress(status: str) 
     assert stacks.require_updatable(updated) is updated
 
 
+@pytest.mark.parametrize(
+    ("is_express", "remedy"),
+    [
+        (False, "run aws cloudformation rollback-stack --stack-name etcd$"),
+        (True, "sam deploy --express --disable-rollback$"),
+    ],
+)
+def test_a_failed_update_without_a_rollback_blocks_only_updates(remedy: str, *, is_express: bool) -> None:
+    stack = stacks.Stack("etcd", "arn:stack", "UPDATE_FAILED", {}, {}, is_express=is_express)
+    with pytest.raises(CommandError, match=remedy):
+        stacks.require_updatable(stack)
+    assert stacks.require_operable(stack) is stack
+
+
 def test_failed_rollback_recommends_repair() -> None:
     """CloudFormation refuses every update until the rollback has been continued."""
     stuck = stacks.Stack("etcd", "arn:stack", "UPDATE_ROLLBACK_FAILED", {}, {})

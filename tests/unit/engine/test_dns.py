@@ -343,6 +343,7 @@ def test_addresses_come_with_a_warning_if_the_vpc_resolves_no_name() -> None:
     world = NamedStack(resolves_domain=False)
     world.resize(1)
     assert world.response["Endpoints"] == "http://10.0.0.2:2379"
+    assert world.stack().state.dns_names_unresolvable, "the command needs this while the stack has no outputs"
     assert (
         "change whenever a member is replaced. etcd.internal does not resolve" in world.response["Warnings"]
     )

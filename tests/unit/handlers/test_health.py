@@ -81,6 +81,10 @@ def test_size_mismatch_after_rollback_that_skipped_cluster_is_reported(
 ) -> None:
     """Regression test: the cluster was reported as healthy, and the next command deleted an instance of the stack."""
     world.stacks.stack = replace(world.stacks.stack, parameters={"ClusterSize": str(size)})
+    assert world.build_health_report().state == "healthy", (
+        "right after an update, the description may be outdated"
+    )
+    world.clock.sleep(60)
     report = serialize_report(world.build_health_report())
     assert (report["state"], report["problems"]) == (
         "degraded",

@@ -192,6 +192,14 @@ def test_two_dead_members_are_not_replaced() -> None:
     )
 
 
+def test_an_update_that_an_outdated_status_hides_fires_no_alarm(cluster: HealingCluster) -> None:
+    cluster.stacks.broken = "Stack:etcd is in UPDATE_IN_PROGRESS state and can not be updated."
+    cluster.stop_instance(2)
+    cluster.run_health_checks()
+    busy = Wait("busy", "the stack is being changed (UPDATE_IN_PROGRESS)")
+    assert cluster.run_health_checks(60) == AutomationStatus(busy)
+
+
 def test_no_healing_during_stack_update(cluster: HealingCluster) -> None:
     """This also protects the new member of a replacement, whose instance is still booting."""
     cluster.stop_instance(2)

@@ -203,6 +203,15 @@ def test_refresh_is_retried_if_manual_update_started_first(
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
 
 
+def test_refresh_is_retried_if_an_outdated_status_hides_a_manual_update(fleet: OutdatedCluster) -> None:
+    fleet.run_refresh_check()
+    fleet.stacks.broken = "Stack:etcd is in UPDATE_IN_PROGRESS state and can not be updated."
+    busy = Wait("busy", "the stack is being changed (UPDATE_IN_PROGRESS)")
+    assert fleet.run_refresh_check(hours=1) == AutomationStatus(busy)
+    fleet.stacks.broken = ""
+    assert fleet.run_refresh_check(hours=START_GRACE_HOURS).step_text.startswith("replace all members")
+
+
 def test_alarm_clears_after_manual_replacement(fleet: OutdatedCluster) -> None:
     fleet.run_refresh_check(hours=1)
     assert fleet.run_refresh_check(hours=START_GRACE_HOURS).alarm

@@ -333,6 +333,21 @@ def test_update_to_foreign_template_keeps_cluster() -> None:
     assert world.instances.protected == set()
 
 
+def test_outdated_status_does_not_hide_the_cleanup_of_an_update(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack()
+    members, current_at = world.create_cluster(1), world.clock.now + 30
+
+    def describe(_: str) -> StackDescription:
+        return StackDescription(
+            "UPDATE_IN_PROGRESS" if world.clock.now < current_at else UPDATE_CLEANUP_STATUS
+        )
+
+    monkeypatch.setattr(world.stacks, "describe", describe)
+    with pytest.raises(Refused, match="the stack got another template"):
+        world.send_cluster_event(members, "clean-up", "Delete")
+    assert world.instances.protected
+
+
 def test_delete_works_if_cloudformation_denies_access(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 import pytest
@@ -90,6 +91,18 @@ def test_growth_may_move_the_dead_member_to_another_subnet(
         "CREATE_COMPLETE", parameters={"SubnetId": "b"}
     )
     assert (REFUSAL not in world.deploy(5).reason) is is_allowed
+
+
+def test_outdated_subnets_do_not_refuse_the_growth(world: FakeStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    stop_instance(world)
+    world.stacks.nested["etcd-Member2-ABC"] = StackDescription(
+        "CREATE_COMPLETE", parameters={"SubnetId": "b"}
+    )
+    current = StackDescription("UPDATE_IN_PROGRESS", parameters={"SubnetIds": "a,c,c"})
+    outdated = StackDescription("UPDATE_COMPLETE", parameters={"SubnetIds": "a,b,c"})
+    answers = itertools.cycle((current, outdated, outdated))
+    monkeypatch.setattr(world.stacks, "describe", lambda _: next(answers))
+    assert world.send_settings_event(ClusterSize="5")["Digest"]
 
 
 def test_rollback_of_a_shrink_is_allowed(world: FakeStack) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from etcd_resize.engine.late_events import POLL_INTERVAL_SECONDS, STALE_STATUS_SECONDS
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Refuse, Wait
-from etcd_resize.model.records import ManagedMember, State, StoredSettings
+from etcd_resize.model.records import UPDATE_STATUS, ManagedMember, StackDescription, State, StoredSettings
 from etcd_resize.model.report import StoredMember
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
@@ -76,7 +77,7 @@ def _may_leave(stack: Stack, state: State, record: StoredSettings, managed: Mana
         return True
     # Another subnet also replaces a member, and the settings do not have the subnets.
     try:
-        if not (subnets := stack.services.stacks.describe(record.stack_id).parameters.get("SubnetIds")):
+        if not (subnets := _describe_updating_stack(stack, record.stack_id).parameters.get("SubnetIds")):
             return False
         nested = stack.services.stacks.find_member_stack(record.stack_id, index + 1)
     except Refused as reason:
@@ -84,3 +85,12 @@ def _may_leave(stack: Stack, state: State, record: StoredSettings, managed: Mana
         return True
     subnet_ids = [subnet.strip() for subnet in subnets.split(",")]
     return not nested or nested.parameters.get("SubnetId") != subnet_ids[index % len(subnet_ids)]
+
+
+def _describe_updating_stack(stack: Stack, stack_id: str) -> StackDescription:
+    """Return the description of the stack during its update. An outdated one would have the previous parameters."""
+    stacks, clock = stack.services.stacks, stack.services.clock
+    deadline = clock.monotonic() + STALE_STATUS_SECONDS
+    while (description := stacks.describe(stack_id)).status != UPDATE_STATUS and clock.monotonic() < deadline:
+        clock.sleep(POLL_INTERVAL_SECONDS)
+    return description
