@@ -539,7 +539,7 @@ class Account(StackReader):
         command = self.build_deploy_command(stack, all_parameters, template or self.built_template)
         return self._run_stack_operation(stack, [*command, "--no-progressbar"])
 
-    def start_stack_update(self, stack: str, parameters: Mapping[str, str], **options: str) -> None:
+    def start_stack_update(self, stack: str, parameters: Mapping[str, str], **options: str | bool) -> None:
         """Start a stack update without sam, and return without waiting for it.
 
         The template and all other parameters keep their previous values. ``options`` are passed on to UpdateStack,
