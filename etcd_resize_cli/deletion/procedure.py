@@ -153,7 +153,7 @@ class _Deletion:
         if remaining and (force or _has_stack_accepted_deletion(account, stack)):
             # CloudFormation forgets an instance that it could not delete after a rollback.
             with console.status(f"terminating {', '.join(remaining)}, which CloudFormation has left running"):
-                cluster_repair.delete_orphaned_instances_and_their_stacks(account, stack, remaining)
+                cluster_repair.terminate_instances_and_delete_their_stacks(account, stack, remaining)
             leftover_records.delete_leftover_records(account, stack, console)
             deleted = try_delete()
         if not deleted and force:

@@ -191,8 +191,6 @@ def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, con
 def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
     """Terminate orphaned instances, and then delete their stacks and network interfaces.
 
-    The instances must go first, because a stack cannot delete a network interface that is in use.
-
     The cluster is examined again, because an update may have made them members while the user was asked for
     confirmation. Raise CommandError unless all of them are still orphaned.
     """
@@ -201,6 +199,14 @@ def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, i
         raise CommandError(
             "the cluster has changed meanwhile, so no instance was deleted: run etcd-resize status"
         )
+    terminate_instances_and_delete_their_stacks(account, stack, instances)
+
+
+def terminate_instances_and_delete_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
+    """Terminate instances whose data the caller has found to be dispensable, and delete their stacks and interfaces.
+
+    The instances must go first, because a stack cannot delete a network interface that is in use.
+    """
     ec2 = account.client("ec2")
     instance_power.disable_instance_protection(ec2, instances)
     addresses = {

@@ -44,7 +44,7 @@ EXEMPTIONS = {
     "recovery.py:_stop_instances_that_cannot_take_part": "A confirmed recovery stops the whole cluster.",
     "fencing.py:stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",
     "fencing.py:_stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",
-    "cluster_repair.py:delete_orphaned_instances_and_their_stacks": "The instances have no member.",
+    "cluster_repair.py:terminate_instances_and_delete_their_stacks": "They have no member, or all are deleted.",
     "executor.py:_add_learner": "An overtaken event takes back its own learner, which has no vote.",
     "healing.py:_start_healing_step": "_choose_admitted_step admits the reboot before the attempt is recorded.",
 }

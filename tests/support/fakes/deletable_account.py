@@ -26,6 +26,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion import last_snapshot, procedure
 from etcd_resize_cli.deployment import failure_report, replacement, service_roles
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import member_stacks
 from etcd_resize_cli.subcommands import delete as delete_command
 
 STACK_ID, MEMBER_STACK_ID = "arn:stack/etcd/1", "arn:stack/etcd-Member1-ABCDEF/1"
@@ -124,10 +125,13 @@ class DeletableAccount:
         stack = Stack("etcd", STACK_ID, self.status, self.parameters, OUTPUTS)
         inventory = Inventory(tuple(StackResource(STACK_ID, name, "") for name in self.resources))
         watcher = SimpleNamespace(wait_for_completion=lambda: self.status)
+        nested_watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(procedure, "get_cluster_stack", lambda *_: stack)
             patch.setattr(procedure, "confirm_with_stack_name", confirm)
             patch.setattr(procedure, "StackWatcher", lambda *_, **__: watcher)
+            patch.setattr(member_stacks, "StackWatcher", lambda *_: nested_watcher)
+            patch.setattr(member_stacks, "get_stack", lambda *_: None)
             patch.setattr(replacement, "read_state", read_state)
             patch.setattr(resource_inventory, "take_inventory", lambda *_: inventory)
             patch.setattr(last_snapshot, "fetch_health_report", fetch_health_report)
@@ -151,9 +155,6 @@ class DeletableAccount:
 
     def get_paginator(self, operation: str) -> Any:
         return SimpleNamespace(paginate=lambda **request: [getattr(self, operation)(**request)])
-
-    def get_waiter(self, _name: str) -> Any:
-        return SimpleNamespace(wait=lambda **_: None)
 
     def delete_stack(self, **request: str) -> None:
         if request["StackName"] == MEMBER_STACK_ID:
