@@ -2,7 +2,7 @@
 # target needs an activated virtual environment. These variables change the defaults:
 #
 #   PYTHON=/path/to/python3     the Python interpreter
-#   ETCD_VERSION=3.7.4          the etcd version of the tests and of process machines
+#   ETCD_VERSION=3.7.5          the etcd version of the tests and of process machines
 #   MACHINES=container          boot Debian in containers (root, Linux); their root file systems are in the user's cache
 #   DEMO=replace                show another operation than a resize: replace, upgrade or adopt
 #   PORT=4567                   the playground's port; by default it finds a free one
@@ -119,7 +119,7 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@test $(@D) != .tools/sam || for name in etcd-resize sam; do install -m 755 scripts/$$name.sh .tools/sam/bin/$$name; done
 	@touch $@
 
-.tools/etcd/stamp: scripts/tools/etcd.py requirements/go.txt | $(INSTALLER)
+.tools/etcd/stamp: scripts/tools/etcd.py playground/host/tools.py requirements/go.txt | $(INSTALLER)
 	@echo "tools: $(PROGRESS)etcd"
 	@$(ETCD) default
 	@touch $@

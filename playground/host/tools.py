@@ -17,9 +17,9 @@ TOOLS_DIR = ROOT / ".tools"
 CACHE_DIR = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-resize"
 """The cache directory that all checkouts of this user share."""
 
-DEFAULT_ETCD_VERSION = "3.6.17"
-"""The etcd version of new clusters."""
-SUPPORTED_ETCD_VERSIONS = ("3.5.36", DEFAULT_ETCD_VERSION, "3.7.4")
+DEFAULT_ETCD_VERSION = "3.6.18"
+"""The etcd version of new clusters. It can be newer than the pinned one, because a stack looks up newer patches."""
+SUPPORTED_ETCD_VERSIONS = ("3.5.37", DEFAULT_ETCD_VERSION, "3.7.5")
 """The newest release of each supported minor version."""
 DEFAULT_PATRONI_VERSION = "4.1.5"
 """The Patroni version that is installed in .tools/clients."""

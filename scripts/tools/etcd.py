@@ -2,7 +2,7 @@
 
     python3 -m scripts.tools.etcd default     the version of new clusters
     python3 -m scripts.tools.etcd versions    every version that the tests need
-    python3 -m scripts.tools.etcd 3.7.4       this version
+    python3 -m scripts.tools.etcd 3.7.5       this version
 
 The supported versions are built from Go modules, and Debian's versions are unpacked from its packages. The user's
 cache shares the programs between checkouts. This module uses only the standard library, because it runs before

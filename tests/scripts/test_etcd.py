@@ -83,13 +83,13 @@ def test_a_version_without_a_module_is_refused(installed: Path) -> None:
     assert str(etcd.main(["3.7.9"])).endswith("requirements/etcd has no Go module for it")
 
 
-def test_the_supported_versions_are_the_newest_that_the_function_knows() -> None:
-    newest = [
-        ".".join(map(str, series.newest))
-        for minor, series in releases.MINOR_VERSIONS.items()
-        if minor > (3, 4)
-    ]
-    assert list(tools.SUPPORTED_ETCD_VERSIONS) == newest
+def test_each_minor_version_is_tested_with_the_pinned_release_or_a_later_patch() -> None:
+    pinned = [series.newest for minor, series in releases.MINOR_VERSIONS.items() if minor > (3, 4)]
+    for tested, release in zip(
+        map(releases.parse_version, tools.SUPPORTED_ETCD_VERSIONS), pinned, strict=True
+    ):
+        assert tested
+        assert (tested[:2], tested >= release) == (release[:2], True)
 
 
 @pytest.mark.parametrize("version", tools.SUPPORTED_ETCD_VERSIONS)
@@ -122,8 +122,9 @@ def test_a_missing_tool_is_named_with_the_command_that_installs_it(
 def test_the_environment_picks_the_default_etcd(installed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for version in tools.SUPPORTED_ETCD_VERSIONS:
         write_stub_binaries(installed / version, version)
-    monkeypatch.setenv("ETCD_VERSION", "3.7.4")
-    assert tools.find_etcd() == installed / "3.7.4/etcd"
-    assert tools.find_etcd("3.5.36") == installed / "3.5.36/etcd"
+    oldest, *_, newest = tools.SUPPORTED_ETCD_VERSIONS
+    monkeypatch.setenv("ETCD_VERSION", newest)
+    assert tools.find_etcd() == installed / newest / "etcd"
+    assert tools.find_etcd(oldest) == installed / oldest / "etcd"
     monkeypatch.setenv("ETCD_VERSION", "")
     assert tools.find_etcd() == installed / tools.DEFAULT_ETCD_VERSION / "etcd"

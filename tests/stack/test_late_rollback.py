@@ -11,6 +11,7 @@ import pytest
 
 from etcd_resize.errors import EtcdResizeError
 from playground.client.local import Playground
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.machines.machines import Machine
@@ -22,7 +23,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
-OLD_VERSION, NEW_VERSION = "3.6.17", "3.7.4"
+OLD_VERSION, NEW_VERSION = SUPPORTED_ETCD_VERSIONS[-2:]
 MAX_COMMANDS = 2
 REMOVAL_TIMEOUT_SECONDS = 300
 

@@ -158,7 +158,7 @@ def test_patroni_keeps_its_primary_and_its_rows_from_etcd_3_4_with_v2_to_etcd_3_
     assert_cluster_works(VERSION_3_5)
 
     (shell.folder / "user-data.yaml").write_text(SKIP_CHECK_DOCUMENT, encoding="utf-8")
-    shell.deploy(UPGRADE_COMMANDS, {VERSION_3_6: pin(VERSION_3_6)})
+    shell.deploy(UPGRADE_COMMANDS, {UPGRADE_COMMANDS[-1].split()[-1]: pin(VERSION_3_6)})
     assert_cluster_works(VERSION_3_6)
     patroni.primary.run_commands(["patronictl switchover --candidate b --force"])
     patroni.replica.wait_for_role("primary")

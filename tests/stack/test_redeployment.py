@@ -11,7 +11,7 @@ import pytest
 
 from etcd_resize.etcd.client import create_client
 from playground.client.local import Playground
-from playground.host.tools import ROOT
+from playground.host.tools import ROOT, SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples
@@ -72,7 +72,7 @@ def test_outdated_file_is_refused_with_the_line_to_correct(
     world = new_world(playground, "piped")
     shell, (before, after) = (
         DocShell(world, tmp_path),
-        map(playground.format_etcd_version_parameter, ("3.5.36", "3.6.17")),
+        map(playground.format_etcd_version_parameter, SUPPORTED_ETCD_VERSIONS[:2]),
     )
     world.resize(1, EtcdVersion=before)
     with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
@@ -106,7 +106,7 @@ def test_upgrade_corrects_the_version_that_release_0_8_has_accepted(
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "stale")
     create_stack_of_release(release, world)
-    stale = {"EtcdVersion": playground.format_etcd_version_parameter("3.5.36")}
+    stale = {"EtcdVersion": playground.format_etcd_version_parameter(SUPPORTED_ETCD_VERSIONS[0])}
     assert playground.deploy(world.stack, stale, template=release.template).ok
     shell, machines = DocShell(world, tmp_path), world.fingerprint_machines()
     advice = read_advice(shell, is_healthy=True)

@@ -101,7 +101,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
 def test_upgrade_passes_through_each_minor_version(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    first, between, last = "3.5.36", "3.6.17", "3.7.4"
+    first, between, last = tools.SUPPORTED_ETCD_VERSIONS
     for version in (first, between, last):
         require_etcd(version)
     world = new_world(playground, "upgraded")
@@ -109,7 +109,7 @@ def test_upgrade_passes_through_each_minor_version(
     with world.write_in_background_and_verify():
         # The versions include the SHA-256 of the local builds.
         parameters = " ".join(map(playground.format_etcd_version_parameter, (between, last)))
-        DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {last: parameters})
+        DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {UPGRADE_COMMANDS[-1].split()[-1]: parameters})
     assert playground.get_outputs("upgraded")["EtcdVersion"] == last
 
 
@@ -118,7 +118,7 @@ def test_replacement_upgrades_debian_12_to_13_and_etcd_3_4_to_3_5(
 ) -> None:
     """Both machines boot real Debian. The old one runs Debian's etcd package, and the new one the newest 3.5."""
     world = new_world(playground_containers, "upgraded")
-    newest = tools.query_etcd_version(require_etcd("3.5.36"))
+    newest = tools.query_etcd_version(require_etcd(tools.SUPPORTED_ETCD_VERSIONS[0]))
     # Debian's packages need internet access.
     subnets = ",".join(playground_containers.nat_subnet_ids)
     for debian, marker, etcd, version in (

@@ -15,6 +15,7 @@ import pytest
 
 from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
 from playground.client.local import Playground
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.load import client_bundle
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
@@ -24,7 +25,7 @@ from tests.support.processes.etcd import require_etcd
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
 _, UPGRADE_COMMANDS = read_command_blocks("docs/guides/upgrading-etcd.md")["The v2 API"]
-OLD_VERSION, NEW_VERSION = "3.5.36", "3.6.17"
+OLD_VERSION, NEW_VERSION = SUPPORTED_ETCD_VERSIONS[:2]
 V2_SERVED_MESSAGE = "etcd 3.6 has no v2 API, which is served by legacy-1"
 
 
@@ -88,7 +89,7 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
 
     (desk.folder / "user-data.yaml").write_text(build_user_document(SKIP_CHECK_SETTING))
     with world.write_in_background_and_verify():
-        desk.deploy(UPGRADE_COMMANDS, {NEW_VERSION: new})
+        desk.deploy(UPGRADE_COMMANDS, {UPGRADE_COMMANDS[-1].split()[-1]: new})
         assert playground.get_outputs("legacy")["EtcdVersion"] == NEW_VERSION
         desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
     assert "v2" not in playground.get_outputs("legacy")["Warnings"]

@@ -9,6 +9,7 @@ import inspect
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from itertools import pairwise
 from pathlib import Path
 
 import grpc
@@ -21,6 +22,7 @@ from etcd_resize.etcd.client.connection import Connection, TokenInterceptor
 from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Identity, Member, User
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning import users
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, require_etcd, try_read_view
 from tests.support.processes.membership_changes import (
@@ -164,7 +166,7 @@ def send_requests_to_member(client: EtcdClient, member: Member) -> None:
 @pytest.mark.parametrize("user", [None, ROOT], ids=["no passwords", "passwords"])
 @pytest.mark.parametrize(
     ("older", "newer"),
-    [(DEBIAN_12, DEBIAN_13), (DEBIAN_12, "3.5.36"), ("3.5.36", "3.6.17"), ("3.6.17", "3.7.4")],
+    [(DEBIAN_12, DEBIAN_13), *pairwise((DEBIAN_12, *SUPPORTED_ETCD_VERSIONS))],
 )
 def test_no_request_makes_a_member_exit(
     cluster: MixedCluster, older: str, newer: str, user: User | None

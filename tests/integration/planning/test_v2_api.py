@@ -14,6 +14,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.processes.etcd import (
     EtcdProcess,
     build_etcd_environment,
@@ -42,7 +43,7 @@ def used(tmp_path: Path, addresses: list[str]) -> Iterator[StartClusterWithV2Key
         variables = build_etcd_environment(
             MemberSpec(identity, "old", settings=settings), {"old": identity.peer_url}
         )
-        etcd = EtcdProcess(require_etcd("3.5.36"), tmp_path / "old", variables)
+        etcd = EtcdProcess(require_etcd(SUPPORTED_ETCD_VERSIONS[0]), tmp_path / "old", variables)
         cleanup.callback(etcd.kill)
         wait_for_healthy_cluster([identity.client_url], 1)
         return etcd
@@ -97,7 +98,7 @@ def test_learner_that_crashes_on_v2_data_is_removed_and_never_promoted(
     """If the key has a TTL, the learner responds until the leader's next request to expire keys."""
     endpoints = used(form, settings)
     etcd = tmp_path / "etcd"
-    etcd.write_text(f'#!/bin/sh\nexec env {variable} {require_etcd("3.6.17")} "$@"\n')
+    etcd.write_text(f'#!/bin/sh\nexec env {variable} {require_etcd(SUPPORTED_ETCD_VERSIONS[1])} "$@"\n')
     etcd.chmod(0o755)
     monkeypatch.setattr(EtcdClient, "promote", lambda *_: pytest.fail("the learner is promoted"))
     stack = ProcessStack(etcd, tmp_path, addresses[1:], ExistingEndpoints=endpoints[0])

@@ -16,6 +16,7 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client.http_probes import fetch_http_page
 from etcd_resize.model.membership import HEALTH_KEY
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.processes.etcd import ETCD_VERSION_PARAMS, read_cluster_view, require_etcd
 from tests.support.processes.installers import (
     IS_CA,
@@ -189,7 +190,7 @@ def test_leaving_stack_removes_only_its_own_alarm_and_keys(prepare: Prepare) -> 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", ["3.4.23", "3.5.36"])
+@pytest.mark.parametrize("version", ["3.4.23", SUPPORTED_ETCD_VERSIONS[0]])
 def test_only_v2_requests_of_clients_prevent_a_join(prepare: Prepare, version: str) -> None:
     stack = prepare(replace(PERCONA, version=version, options={"enable-v2": "true"}))
     for _ in range(2):  # The second examination follows the v2 requests of the first one.

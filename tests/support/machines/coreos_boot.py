@@ -8,10 +8,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.machines import coreos
 from tests.support.processes.etcd import require_etcd
 
-ETCD_VERSION = "3.5.36"
+ETCD_VERSION = SUPPORTED_ETCD_VERSIONS[0]
 """The last minor version with proxies and the old discovery. CoreOS uses both, and the stack's drop-ins disable
 them."""
 

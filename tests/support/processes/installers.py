@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from playground.client.local import Playground
-from playground.host.tools import DEFAULT_ETCD_VERSION
+from playground.host.tools import DEFAULT_ETCD_VERSION, SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from tests.support.machines.containers import provide_host_addresses
 from tests.support.processes.addresses import TESTS_NETWORK
@@ -52,7 +52,7 @@ class Layout:
 
 AUTOBASE = Layout(
     "Autobase",
-    "3.5.36",
+    SUPPORTED_ETCD_VERSIONS[0],
     options={
         "client-cert-auth": "true",
         "heartbeat-interval": "1000",
@@ -80,7 +80,7 @@ PIGSTY = Layout(
 )
 PERCONA = Layout(
     "Percona",
-    "3.5.36",
+    SUPPORTED_ETCD_VERSIONS[0],
     options={"initial-cluster-token": "PostgreSQL_HA_Cluster_1"},
     parameters={"Tls": "off"},
 )

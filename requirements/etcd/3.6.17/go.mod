@@ -1,9 +1,0 @@
-module example.org/etcd
-
-go 1.26.0
-
-require (
-	go.etcd.io/etcd/etcdctl/v3 v3.6.17
-	go.etcd.io/etcd/etcdutl/v3 v3.6.17
-	go.etcd.io/etcd/server/v3 v3.6.17
-)
