@@ -41,8 +41,8 @@ class _DeletionBlocked(Refused):
 def advise_how_to_finish_refused_deletion(stack: Stack, request: Request) -> Iterator[None]:
     """Give each refusal of a Delete the remedy that still works after CloudFormation has deleted the functions.
 
-    The original remedy stays if the functions belong to another stack, or if an update is deleting the cluster,
-    because ``etcd-resize delete`` cannot handle such a stack.
+    The original remedy stays if the functions belong to another stack, or if an update is known to be deleting the
+    cluster, because ``etcd-resize delete`` cannot handle such a stack.
     """
     try:
         yield
@@ -59,7 +59,9 @@ def _owns_provider_function(stack: Stack, request: Request) -> bool:
 
 
 @contextmanager
-def _protect_instances_if_refused(stack: Stack, members: Iterable[ManagedMember]) -> Iterator[None]:
+def _protect_instances_if_refused(
+    stack: Stack, members: Iterable[DesiredMember | ManagedMember]
+) -> Iterator[None]:
     """Protect the members' instances if the deletion is refused, even with ProtectMachines=false.
 
     CloudFormation terminates the instances in spite of a refusal, unless EC2 prevents it.
@@ -67,9 +69,9 @@ def _protect_instances_if_refused(stack: Stack, members: Iterable[ManagedMember]
     try:
         yield
     except (Refused, Retryable):
-        for managed in members:
+        for member in members:
             with suppress(Refused, Retryable):  # The instance may no longer exist.
-                stack.services.instances.protect(managed.instance)
+                stack.services.instances.protect(member.instance)
         raise
 
 
@@ -78,26 +80,19 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
 
     If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
 
-    If other deleted objects make a final snapshot impossible, this protects all instances and raises Missing.
+    If the bucket is unavailable, or if other deleted objects make a final snapshot impossible, this protects all
+    instances and raises Refused.
     """
     services = stack.services
-    state, version = services.state_store.read_state(stack.prefix)
-    if not version:
-        stored = services.state_store.read_settings(stack.prefix)
-        tls = bool(stored and dict(stored.properties).get("Tls") == "on")
-        parsed_members = (
-            DesiredMember.parse(str(text)) for text in dict(request.raw_properties).get("Members", ())
-        )
-        desired_members = tuple(
-            desired.with_cluster(stack.cluster, tls=tls) for desired in parsed_members if desired
-        )
-        members = tuple(ManagedMember(desired, protected=True) for desired in desired_members)
-        state = State(
-            request.stack_id,
-            reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
-            members=members,
-        )
-        version = services.state_store.write_state(request.prefix, state, version)
+    parsed_members = (
+        DesiredMember.parse(str(text)) for text in dict(request.raw_properties).get("Members", ())
+    )
+    listed_members = [desired for desired in parsed_members if desired]
+    with _protect_instances_if_refused(stack, listed_members):
+        state, version = services.state_store.read_state(stack.prefix)
+        if not version:
+            state = _rebuild_state(stack, request, listed_members)
+            version = services.state_store.write_state(request.prefix, state, version)
     if state.deleting and request.event_id in {state.lock.event_id, *state.lock.previous_event_ids}:
         return  # Lambda repeats an event whose deletion has been accepted.
     # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
@@ -109,6 +104,18 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
             services.state_store.write_state(request.prefix, guarded, version)
         if state.members:
             stack.check_snapshot_prerequisites_exist()
+
+
+def _rebuild_state(stack: Stack, request: Request, listed_members: Iterable[DesiredMember]) -> State:
+    """Build a state in which the members that the event lists form a cluster, and are protected."""
+    stored = stack.services.state_store.read_settings(stack.prefix)
+    tls = bool(stored and dict(stored.properties).get("Tls") == "on")
+    desired_members = tuple(desired.with_cluster(stack.cluster, tls=tls) for desired in listed_members)
+    return State(
+        request.stack_id,
+        reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
+        members=tuple(ManagedMember(desired, protected=True) for desired in desired_members),
+    )
 
 
 def _parse_dns_names(request: Request) -> tuple[MemberNames, ...]:
@@ -197,12 +204,14 @@ def _is_update_cleaning_up(stack: Stack) -> bool:
     therefore counts only if no answer shows a deletion for as long as an answer can be outdated.
     """
     stacks, clock = stack.services.stacks, stack.services.clock
+    statuses = {stacks.describe(stack.name).status}
+    if statuses.isdisjoint({UPDATE_STATUS, UPDATE_CLEANUP_STATUS}):
+        return False
     deadline = clock.monotonic() + OUTDATED_STATUS_TIMEOUT_SECONDS
-    while (status := stacks.describe(stack.name).status) in {UPDATE_STATUS, UPDATE_CLEANUP_STATUS}:
-        if clock.monotonic() >= deadline:
-            return status == UPDATE_CLEANUP_STATUS
+    while "DELETE_IN_PROGRESS" not in statuses and clock.monotonic() < deadline:
         clock.sleep(STATUS_POLL_INTERVAL_SECONDS)
-    return False
+        statuses.add(stacks.describe(stack.name).status)
+    return UPDATE_CLEANUP_STATUS in statuses and "DELETE_IN_PROGRESS" not in statuses
 
 
 def _take_final_snapshot(executor: StepExecutor) -> None:

@@ -39,7 +39,10 @@ from etcd_resize.cloudformation.request import (
     normalize_event,
     parse_request,
 )
-from etcd_resize.engine.deletion import ensure_state_exists_before_deletion
+from etcd_resize.engine.deletion import (
+    advise_how_to_finish_refused_deletion,
+    ensure_state_exists_before_deletion,
+)
 from etcd_resize.engine.rollback import is_rollback_request
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
@@ -93,8 +96,10 @@ def _route_to_resource(services: Services, request: Request, budget: float) -> A
     if request.resource_type == CLUSTER_RESOURCE_TYPE:
         stack = Stack(services, request.prefix)
         if request.action == "Delete":
-            ensure_state_exists_before_deletion(stack, request)
-        elif not _check_change_allowed_unless_rollback(stack, request):
+            with advise_how_to_finish_refused_deletion(stack, request):
+                ensure_state_exists_before_deletion(stack, request)
+                return cluster.handle_cluster_resource(services, request, budget)
+        if not _check_change_allowed_unless_rollback(stack, request):
             # A rollback adds no new member, so it needs only the state and the settings.
             stack.reload()
         return cluster.handle_cluster_resource(services, request, budget)

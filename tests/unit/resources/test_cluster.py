@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -156,6 +157,7 @@ def test_stack_of_dead_cluster_can_be_deleted(dead: int, seconds: float) -> None
     world = FakeStack()
     members = world.create_cluster(3)
     world.etcd.down.update(member.id for member in world.etcd.voters[:dead])
+    world.stacks.stack = replace(world.stacks.stack, status="DELETE_IN_PROGRESS")
     begin = world.clock.now
     world.send_cluster_event(members, "delete", "Delete")
     assert world.clock.now - begin < seconds

@@ -312,7 +312,7 @@ def test_delete_without_last_snapshot_keeps_instances_protected() -> None:
     world.bucket.states.clear()
     world.bucket.kept_settings.clear()
     with pytest.raises(
-        Missing, match=r"^the bucket has no etcd/stacks/etcd/settings\.json: run etcd-resize repair"
+        Missing, match=r"^the bucket has no etcd/stacks/etcd/settings\.json: run etcd-resize delete"
     ):
         world.send_cluster_event(members, "delete", "Delete")
     assert len(world.instances.protected) == 3
@@ -375,7 +375,7 @@ def test_delete_needs_snapshot_if_only_certificate_is_rejected(
     with monkeypatch.context() as rejecting:
         rejecting.setattr(Gateway, "view", reject)
         with pytest.raises(
-            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate: check "
+            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate: run "
         ):
             world.send_cluster_event(members, "delete", "Delete")
     assert len(world.instances.protected) == 3
@@ -391,7 +391,7 @@ def test_delete_needs_snapshot_while_instances_are_stopped(answering: int) -> No
     stopped = [member.partition("/")[2] for member in members[answering:]]
     world.instances.stopped.update(stopped)
     world.etcd.down.update(member.id for member in world.etcd.members[answering:])
-    with pytest.raises(Refused, match=f"instances are stopped: start {', '.join(stopped)}$"):
+    with pytest.raises(Refused, match=f"instances are stopped: start {', '.join(stopped)}. Then run"):
         world.send_cluster_event(members, "delete", "Delete")
     assert len(world.instances.protected) == 3
     world.instances.stopped.clear()
