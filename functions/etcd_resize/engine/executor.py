@@ -248,14 +248,7 @@ class StepExecutor:
             # The message predates this command.
             self.statuses[desired.identity] = replace(status, last_message="")
         command = build_join_command(step.initial_cluster, step.state, pem, restore, token)
-        self._send_command_while_locked(desired.identity, command)
-
-    def _send_command_while_locked(self, identity: Identity, text: str) -> None:
-        """Sign a command, and send it to an instance's agent unless a later event has taken the lock meanwhile."""
-        signed = self.stack.sign_agent_command(identity, text)
-        if self.stack.authority:
-            self.stack.lock.check_held()  # The instance can take seconds to send its challenge.
-        self.stack.services.proxy.send_command(identity, signed)
+        self.stack.send_agent_command_unless_overtaken(desired.identity, command)
 
     def _issue_member_certificate_with_crl(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
         """Sign a new TLS certificate for the member, to be sent with the next command to its instance.
@@ -304,7 +297,7 @@ class StepExecutor:
             next(managed for managed in state.members if managed.desired == step.desired)
         )
         self.stack.lock.write_state(state.with_member(managed))
-        self._send_command_while_locked(
+        self.stack.send_agent_command_unless_overtaken(
             step.desired.identity, build_stop_command(pem, is_serving=step.is_serving)
         )
 

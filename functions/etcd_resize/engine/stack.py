@@ -166,6 +166,16 @@ class Stack:
         """Sign a command, and send it to an instance's agent. Raises Retryable unless the agent accepts it."""
         self.services.proxy.send_command(identity, self.sign_agent_command(identity, text))
 
+    def send_agent_command_unless_overtaken(self, identity: Identity, text: str) -> None:
+        """Sign a command, and send it to an instance's agent.
+
+        If this invocation has had the lock, and a later event has taken it meanwhile, this raises Overtaken instead.
+        """
+        signed = self.sign_agent_command(identity, text)
+        if self.authority and self.has_lock:
+            self.lock.check_held()  # The instance can take seconds to send its challenge.
+        self.services.proxy.send_command(identity, signed)
+
     def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
         """Return an etcd client for the stack's members and ``extra_endpoints``.
 

@@ -325,7 +325,7 @@ def _send_certificates_and_crl(
     received = []
     for identity, certificate in certificates.items():
         try:
-            stack.send_agent_command(identity, certificate + crl)
+            stack.send_agent_command_unless_overtaken(identity, certificate + crl)
         except Retryable as reason:
             logger.warning("%s; the next attempt is within the hour", reason)
         else:
@@ -435,7 +435,9 @@ class AuthorityRotation:
         identity = build_member_identity(self._cluster, member)
         current_certificate = self._proxy.get_instance_statuses([identity])[identity].certificate
         certificate = self._authority.renew_member_certificate(identity, current_certificate)
-        self._stack.send_agent_command(identity, certificate + self._authority.build_crl() + authorities)
+        self._stack.send_agent_command_unless_overtaken(
+            identity, certificate + self._authority.build_crl() + authorities
+        )
 
 
 def add_dns_names_to_certificates(stack: Stack) -> bool:

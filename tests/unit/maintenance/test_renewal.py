@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
-from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
@@ -365,6 +365,25 @@ def test_rollback_renews_a_certificate_whose_names_have_changed_without_a_record
     install_certificate_for_other_domain(world)
     world.roll_back_settings(settings)
     world.roll_back_cluster(world.member_entries)
+    assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
+
+
+def test_cancelled_change_of_the_domain_sends_no_certificate_after_its_rollback(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_named_cluster()
+    settings, send_command = world.settings, world.send_command
+
+    def send_command_and_roll_back(identity: Identity, text: str) -> None:
+        send_command(identity, text)
+        monkeypatch.undo()
+        world.roll_back_settings(settings)
+        world.roll_back_cluster(world.member_entries)
+
+    world.send_settings_event(Domain="renamed.internal")
+    monkeypatch.setattr(world, "send_command", send_command_and_roll_back)
+    with pytest.raises(Overtaken):
+        world.reconcile(world.member_entries)
     assert list_certificate_domains(world) == [DOMAIN, DOMAIN]
 
 
