@@ -241,6 +241,17 @@ def test_rollback_survives_an_outdated_status(world: FakeStack, outdated: str) -
     assert len(world.etcd.voters) == 3
 
 
+def test_rollback_of_the_settings_survives_an_outdated_status_without_a_quorum(world: FakeStack) -> None:
+    settings, stored = world.settings, world.stack().stored_settings
+    world.send_settings_event(ClusterSize="5")
+    world.kill(1)
+    world.kill(2)
+    set_status(world, ROLLBACK_STATUS, UPDATE_STATUS)
+    world.clock.sleep(1)
+    world.roll_back_settings(settings)
+    assert world.stack().stored_settings.properties == stored.properties
+
+
 def test_rollback_is_handled_although_that_of_the_settings_was_skipped(world: FakeStack) -> None:
     rollback = build_cluster_event(world, world.member_entries)
     world.reconcile(begin_growth(world))

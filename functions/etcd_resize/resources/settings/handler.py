@@ -89,9 +89,16 @@ def handle_settings_resource(services: Services, request: Request, budget: float
             record, members_before_upgrade=_list_members_before_upgrade(services, request, previous)
         )
         settings = parse_stored_settings(dict(request.raw_properties), record.documents)
-        record = validate_and_prepare_settings(
-            Stack(services, prefix, settings), request, record, previous, budget
-        )
+        try:
+            record = validate_and_prepare_settings(
+                Stack(services, prefix, settings), request, record, previous, budget
+            )
+        except Refused:
+            # The status may have been outdated, and the checks wait for half a minute if the cluster is unhealthy.
+            restores_settings = previous and previous.previous_properties == request.raw_properties
+            if restores_settings and ask_whether_stack_rolls_back(services, request):
+                return roll_back_settings_only(services, request)
+            raise
     record = _record_origin(record, previous, rolls_back=rolls_back)
     write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
     return _build_response_attributes(request, settings, record.markers, record.warnings)
@@ -100,9 +107,9 @@ def handle_settings_resource(services: Services, request: Request, budget: float
 def roll_back_settings_only(services: Services, request: Request) -> Attributes:
     """Store the settings of a rollback, read and create nothing else, and return attributes that replace no member.
 
-    Use this when other objects of the stack's bucket are missing or unreadable. The settings must still be stored,
-    because CloudFormation does not repeat this event when it continues a failed rollback. If they are missing, too,
-    ``etcd-resize repair`` rebuilds them from the stack's parameters.
+    Use this when other objects of the stack's bucket are missing or unreadable, or when a rollback was mistaken for
+    an update. The settings must still be stored, because CloudFormation does not repeat this event when it continues
+    a failed rollback. If they are missing, too, ``etcd-resize repair`` rebuilds them from the stack's parameters.
     """
     settings = request.properties
     assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
