@@ -158,6 +158,10 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
             finding = replace(finding, actions=(action,))
         elif problem.kind == "revocation" and any(quorum.check_hidden_voters(situation)):
             finding = replace(finding, obstacle="the functions must reach the members to send them the list")
+        if situation.locks_out_new_clients and any(isinstance(action, Replace) for action in finding.actions):
+            finding = replace(
+                finding, obstacle="a replacement would disconnect clients that cannot connect again"
+            )
         yield finding
 
 

@@ -70,7 +70,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         outcome = RepairOutcome(operations.observe_cluster(), has_acted=False)
     if outcome.situation is None:
         return 1
-    if outcome.is_complete and not outcome.has_acted:
+    if outcome.is_complete and outcome.situation.is_healthy and not outcome.has_acted:
         print(f"{name}: there is nothing to repair.")
     print(summary.format_health_headline(name, outcome.situation, diagnose_problems(outcome.situation)))
     print_problems_and_advice(account, name, outcome.situation, arguments)

@@ -383,6 +383,15 @@ def test_lockout_starts_no_healing_and_blocks_no_repair_or_update(world: Monitor
     world.resize(1)
 
 
+def test_no_optional_replacement_is_advised_while_clients_could_not_reconnect(
+    world: MonitoredNamedStack,
+) -> None:
+    world.change_member("etcd-2", settings=())
+    assert run_status(world).document["next"] == "etcd-resize replace --all"
+    disassociate_zone(world)
+    assert run_status(world).document["next"] == ""
+
+
 @pytest.fixture
 def release() -> Iterator[threading.Event]:
     """Yield an event that ends the hanging calls of a test."""
