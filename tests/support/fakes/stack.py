@@ -416,7 +416,8 @@ class FakeStack(FakeCloudFormation):
             member = next(
                 listed for listed in self.etcd.members if machine.identity.peer_url in listed.peer_urls
             )
-            assert not self.etcd.down, f"{member.name} restarts while another one is down"
+            is_any_down = any(listed.id in self.etcd.down for listed in self.etcd.members)
+            assert not is_any_down, f"{member.name} restarts while another one is down"
             machine.authorities = authorities.replace("AUTHORITY", "CERTIFICATE")
             machine.restarts_until = self.clock.now + RESTART_SECONDS
             self.etcd.down.add(member.id)
