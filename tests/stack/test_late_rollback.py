@@ -73,7 +73,8 @@ def test_upgrade_is_finished_if_all_old_members_had_left(
         world.write_in_background_and_verify(),
     ):
         with world.inject_fault("lose", "Update Custom::EtcdCluster"):
-            assert world.deploy(3, EtcdVersion=version, Members="green").status == "UPDATE_ROLLBACK_COMPLETE"
+            failed = world.deploy(3, EtcdVersion=version, Members="green", ProtectMachines="false")
+        assert failed.status == "UPDATE_ROLLBACK_COMPLETE"
         output, commands = follow_advice(world, tmp_path)
     assert "failed after it had replaced stranded-1, stranded-2, stranded-3, and" in output
     assert f"The cluster keeps the new members with etcd {NEW_VERSION} (" in output

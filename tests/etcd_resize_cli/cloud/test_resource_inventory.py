@@ -198,7 +198,14 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
         instance = {"State": {"Name": events[-1]}, "PrivateIpAddress": "10.0.0.2"}
         return {"Reservations": [{"Instances": [instance]}]}
 
-    pages = {"describe_instances": describe, "describe_network_interfaces": lambda: {"NetworkInterfaces": []}}
+    interfaces = [
+        {"NetworkInterfaceId": f"eni-{number}", "PrivateIpAddress": f"10.0.0.{number}", "Status": "available"}
+        for number in (2, 3)  # The other one belongs to a member whose instance is about to be launched.
+    ]
+    pages = {
+        "describe_instances": describe,
+        "describe_network_interfaces": lambda: {"NetworkInterfaces": interfaces},
+    }
     account.client().get_paginator = lambda operation: Mock(paginate=lambda **_: [pages[operation]()])
     account.client().terminate_instances = lambda **_: events.append("terminate")
     monkeypatch.setattr("time.sleep", lambda _: None)
@@ -212,6 +219,7 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
     monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: situation)
     repair.perform()
     assert events == ["release", "running", "terminate", "shutting-down", "terminated", "delete the stack"]
+    account.client().delete_network_interface.assert_called_once_with(NetworkInterfaceId="eni-2")
 
 
 @pytest.mark.parametrize("physical", ["Steps", "/aws/lambda/etcd-etcd-resize|Steps"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -385,6 +386,7 @@ def test_member_left_by_failed_change_is_removed_by_replacing_another_member(
 def test_instances_left_by_rollback_are_reported_only_if_their_data_is_not_needed() -> None:
     healthy_report = build_health_report(*HEALTHY_MEMBERS, state="healthy")
     instances = [*map(build_instance, (1, 2, 3, 4)), build_instance(5, "terminated")]
+    instances.append(replace(build_instance(6), member="of-another-stack"))
     assert get_recommended_command(healthy_report, *instances) == "etcd-resize repair"
     assert [
         leftover.id for leftover in find_orphaned_instances(parse_situation(healthy_report, instances))

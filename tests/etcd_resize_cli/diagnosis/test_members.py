@@ -159,15 +159,23 @@ def test_copy_does_not_make_the_network_function_take_a_new_stack_for_an_existin
     assert interfaces.find_member_vpcs("arn:provider", STACK.id) == {"vpc-1"}
 
 
-def test_member_stack_that_an_earlier_stack_has_left_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_member_stack_that_this_stack_has_dropped_and_unprotected_is_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(member_stacks, "get_stack", Mock())
     monkeypatch.setattr(
         member_stacks, "StackWatcher", lambda *_: Mock(wait_for_completion=lambda: "DELETE_COMPLETE")
     )
+    ages = {"etcd-Member1-OLDOLD": -1, "etcd-Member1-NEWNEW": 1, "other-Member1-NEWNEW": 1}
+    ages |= {"etcd-Member2-VOTING": 1, "etcd-Member3-LISTED": 1}
     summaries = [
-        {"StackId": ARN.format(f"etcd-Member1-{suffix}"), "CreationTime": CREATED_AT + timedelta(days=days)}
-        for suffix, days in (("OLDOLD", -1), ("NEWNEW", 1))
+        {"StackId": ARN.format(name), "CreationTime": CREATED_AT + timedelta(days=days)}
+        for name, days in ages.items()
     ]
+    resources = [{"PhysicalResourceId": ARN.format("etcd-Member3-LISTED")}]
+    monkeypatch.setattr(member_stacks, "list_stack_resources", lambda *_: resources)
+    monkeypatch.setattr(member_stacks, "list_owned_instance_ids", lambda _, __, name: [f"i-{name}"])
+    monkeypatch.setattr(member_stacks, "is_protection_enabled", lambda _, instance, __: "VOTING" in instance)
     account = Mock()
     account.client().get_paginator().paginate.return_value = [{"StackSummaries": summaries}]
     assert member_stacks.delete_orphaned_member_stacks(account, STACK)

@@ -65,6 +65,11 @@ def test_deleted_object_is_restored_by_removing_all_its_delete_markers() -> None
         ),  # A CA rotation is in progress.
         ([(build_timestamp(6), {"B"}), (build_timestamp(1), {"A"})], set(), []),  # No member responds.
         ([], {"A"}, []),
+        (
+            [(build_timestamp(0).replace(hour=11), {"A"})],
+            {"A"},
+            [],
+        ),  # The trusted version has expired, so none would be left.
     ],
 )
 def test_newer_ca_is_discarded_only_if_no_member_trusts_it(

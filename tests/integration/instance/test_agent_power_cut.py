@@ -31,7 +31,7 @@ from tests.support.machines.loop_disk import LoopDisk, mount_loop_disk
 from tests.support.machines.release_archive import build_release_archive
 from tests.support.processes.tls import generate_key_pair
 
-pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.ci, pytest.mark.integration, pytest.mark.timeout(600)]
 
 
 @dataclass
@@ -125,10 +125,10 @@ def instance(
     ("boot", "file_system"),
     [
         (boot_with_cloud_init, "ext4"),
-        (boot_with_cloud_init, "xfs"),
-        (boot_with_coreos_cloudinit, "ext4"),
-        (boot_as_flatcar, "ext4"),
-        (boot_as_fedora, "xfs"),
+        pytest.param(boot_with_cloud_init, "xfs", marks=pytest.mark.long),
+        pytest.param(boot_with_coreos_cloudinit, "ext4", marks=pytest.mark.long),
+        pytest.param(boot_as_flatcar, "ext4", marks=pytest.mark.long),
+        pytest.param(boot_as_fedora, "xfs", marks=pytest.mark.long),
     ],
 )
 def test_finished_operations_survive_a_power_cut(

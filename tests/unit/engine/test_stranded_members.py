@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.model.records import ROLLBACK_STATUS, RecoveryRecord, State
@@ -103,6 +104,17 @@ def test_rollback_does_not_trust_a_recorded_protection(monkeypatch: pytest.Monke
     assert are_protected(world, added)
 
 
+def test_rollback_protects_the_voters_after_the_cancelled_update_has_made_its_last_change() -> None:
+    world, added = grow_and_begin_rollback("true", "true")
+    change_state(
+        world, lambda state: replace(state, settled=False, recovery=RecoveryRecord(1, unfinished=True))
+    )
+    world.clock.ticks.append(world.instances.protected.clear)  # Its call of EC2 is still on the way.
+    world.roll_back_cluster(world.member_entries)
+    assert world.clock.now - world.stack().state.lock.started_at >= INTERRUPTED_CHANGE_SECONDS
+    assert are_protected(world, added)
+
+
 def test_rollback_during_a_recovery_keeps_the_new_voters() -> None:
     world, added = grow_and_begin_rollback()
     change_state(world, lambda state: replace(state, recovery=RecoveryRecord(1, unfinished=True)))
@@ -156,11 +168,17 @@ def test_rollback_lets_go_of_an_instance_whose_member_has_left() -> None:
     assert [are_protected(world, [entry]) for entry in added] == [False, True]
 
 
-@pytest.mark.parametrize("instances", ["unprotected", "being unprotected", "protected", "terminated"])
+@pytest.mark.parametrize(
+    "instances", ["unprotected", "being unprotected", "manually unprotected", "protected", "terminated"]
+)
 def test_rollback_fails_only_if_ec2_leaves_a_voter_to_the_cleanup(
     monkeypatch: pytest.MonkeyPatch, instances: str
 ) -> None:
-    world, added = grow_and_begin_rollback("true", "true" if instances == "protected" else "false")
+    world, added = grow_and_begin_rollback(
+        "true", "true" if instances in {"protected", "manually unprotected"} else "false"
+    )
+    if instances == "manually unprotected":
+        world.instances.protected.clear()
     if instances == "terminated":
         world.instances.terminated.update(map(get_entry_instance, added))
     if instances == "being unprotected":  # EC2 still shows the protection that the failed update has lifted.
@@ -203,3 +221,21 @@ def test_members_that_cannot_leave_a_joined_cluster_keep_their_instances(
     monkeypatch.undo()
     world.delete()
     assert (world.list_member_names(), world.instances.protected) == (["m1"], set())
+
+
+@pytest.mark.parametrize("failing", ["snapshot", "unprotect"])
+def test_failed_creation_keeps_its_instances_only_until_it_has_its_last_snapshot(
+    monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    """Another resource has failed after the cluster had started, so clients may have written to it."""
+    world = FakeStack(settings={"ProtectMachines": "false" if failing == "snapshot" else "true"})
+    members = world.create_cluster(1)
+    world.instances.protected.clear()
+    world.stacks.stack = replace(world.stacks.stack, status="ROLLBACK_IN_PROGRESS")
+    if failing == "snapshot":
+        make_proxy_unreachable(monkeypatch)
+    else:
+        monkeypatch.setattr(world.instances, "unprotect", Mock(side_effect=Refused("EC2 refuses", remedy="")))
+    with pytest.raises((Refused, Unreached)):
+        world.send_cluster_event(members, action="Delete")
+    assert are_protected(world, members) == (failing == "snapshot")

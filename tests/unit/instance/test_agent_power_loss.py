@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command
+from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command, build_stop_command
 from tests.support.fakes.instance import install_agent
 
 INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
+RESTORE_COMMAND = build_join_command(
+    INITIAL_CLUSTER, "new", restore=f"{OWN_DATA_SOURCE} 1000", token="etcd-1"
+)
 POWER_LOSS_STUB = """#!/bin/sh
 {program} "$@"
 echo >>steps
@@ -63,6 +67,11 @@ class FakeInstance:
     def count_file_operations(self) -> int:
         return len((self.root / "steps").read_text())
 
+    def list_operations(self) -> list[str]:
+        """Return the calls of rm, mv and sync, with paths that are relative to the agent's directory."""
+        text = (self.root / "operations").read_text().replace(f"{self.root}/", "")
+        return [line.strip() for line in text.splitlines()]
+
     def list_unsynced_renames(self, before: str = "") -> list[str]:
         """Return the targets of the renames that a power loss could undo at the end, or before this operation."""
         unsynced: list[Path] = []
@@ -98,13 +107,12 @@ def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_pa
 @pytest.mark.parametrize("step", range(1, 25))
 def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
     instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")
-    order = build_join_command(INITIAL_CLUSTER, "new", restore=f"{OWN_DATA_SOURCE} 1000", token="etcd-1")
-    instance.run("./agent.sh", order=order)
+    instance.run("./agent.sh", order=RESTORE_COMMAND)
     assert instance.count_file_operations() == step
     written = tmp_path / "data/member/written"
     assert not instance.read_effective_command() or written.exists(), "etcd would start with its old data"
     for _ in range(2):
-        instance.run("./agent.sh", order=order)
+        instance.run("./agent.sh", order=RESTORE_COMMAND)
         assert "TOKEN=etcd-1" in instance.read_effective_command()
         assert written.read_text().startswith("old\nsnapshot restore")
         assert (tmp_path / "data.left/snap/db").read_text() == "old\n"
@@ -123,9 +131,59 @@ def test_data_is_durably_in_place_before_etcd_may_start(restore: str, tmp_path: 
     assert instance.list_unsynced_renames() == []
 
 
+def test_restore_syncs_before_each_step_that_gives_up_data(tmp_path: Path) -> None:
+    """After a power loss, the data of an earlier membership must not pass for the data from before this restore."""
+    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    (tmp_path / "data.left").mkdir()
+    instance.run("./agent.sh", order=RESTORE_COMMAND)
+    operations = instance.list_operations()
+    assert operations[operations.index("rm -rf data.left") + 1] == "sync"
+    assert operations[operations.index("mv data/member data.left") - 1] == "sync"
+
+
+@pytest.mark.ci
+def test_stop_syncs_the_database_whose_revision_it_reports(tmp_path: Path) -> None:
+    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    instance.run("./agent.sh", order=build_stop_command())
+    assert "sync data/member/snap/db" in instance.list_operations()
+
+
+def test_restore_leaves_the_data_of_a_member_that_was_not_stopped(tmp_path: Path) -> None:
+    instance = FakeInstance(tmp_path, 0, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "existing"))
+    instance.run("./agent.sh", order=RESTORE_COMMAND)
+    assert (tmp_path / "data/member/snap/db").read_text() == "old\n"
+    assert not (tmp_path / "data.left").exists()
+
+
+def test_restore_does_not_start_if_the_data_of_the_stopped_member_is_gone(tmp_path: Path) -> None:
+    """Its volume may only be unmounted."""
+    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    shutil.rmtree(tmp_path / "data/member")
+    instance.run("./agent.sh", order=RESTORE_COMMAND)
+    assert not (tmp_path / "data/member").exists()
+
+
+def test_join_keeps_the_current_data_rather_than_that_of_an_earlier_membership(tmp_path: Path) -> None:
+    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    (tmp_path / "data.left").mkdir()
+    instance.run("./agent.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
+    assert (tmp_path / "data.left/snap/db").read_text() == "old\n"
+
+
 def test_first_mark_of_the_data_is_durable(tmp_path: Path) -> None:
     """Without the mark, a member that has lost its data would start again with an empty directory."""
     instance = FakeInstance(tmp_path, 0)
     instance.run("./data.sh", "mark")
     assert (tmp_path / "joined").exists()
     assert instance.list_unsynced_renames() == []
+
+
+@pytest.mark.parametrize(("instance_id", "status"), [("i-1", 0), ("i-2", 1)], ids=["original", "copy"])
+def test_copy_of_an_instance_does_not_start_its_member(instance_id: str, status: int, tmp_path: Path) -> None:
+    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    with (tmp_path / "settings").open("a") as settings:
+        settings.write("INSTANCE=i-1\n")
+    (tmp_path / "var/lib/cloud/data").mkdir(parents=True)
+    (tmp_path / "var/lib/cloud/data/instance-id").write_text(f"{instance_id}\n")
+    (tmp_path / "data/member/wal/0.wal").touch()
+    assert instance.run("./data.sh", "check") == status

@@ -21,6 +21,7 @@ from etcd_resize.model.membership import (
     build_peer_url,
     compute_quorum_size,
 )
+from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import AddLearner, JoinCommand, ProtectInstance, Refuse, StartEtcd, Wait
 from etcd_resize.planning.resize import (
     DEAD_MEMBER_SECONDS,
@@ -462,6 +463,25 @@ def test_leader_that_does_not_respond_is_removed_after_the_other_dead_members() 
     view = build_view(*(build_member(number, up=number > 2) for number in range(1, 6)))
     goal = build_goal(8, 9, 3, 4, 5, added=5)
     assert plan_steps(goal, view, SNAPSHOT_TAKEN, dead_for=DEAD_MEMBER_SECONDS) == ["remove m2 (2)"]
+
+
+def test_dead_member_is_not_removed_before_a_replacement_if_the_others_cannot_reach_each_other() -> None:
+    leader = build_member(1, up=False)
+    links = PeerLinks(("1", "2", "3"), ("2", "3"), broken=(("2", "3"), ("3", "2")))
+    view = replace(build_view(leader, build_member(2), build_member(3)), links=links)
+    observed = ObservedState(
+        view, {build_desired_member(9).identity: READY_STATUS}, unhealthy_seconds={1: DEAD_MEMBER_SECONDS}
+    )
+    (step,) = plan_reconciliation(build_goal(9, 2, 3, added=3), observed, SNAPSHOT_TAKEN).steps
+    assert isinstance(step, Wait)
+
+
+def test_protection_is_lifted_only_once_the_member_has_left() -> None:
+    goal = build_goal(1, added=3, protect=True, protected=frozenset({"i-1", "i-2", "i-3"}))
+    assert plan_steps(goal, build_healthy_view(2), SNAPSHOT_TAKEN) == [
+        "remove m2 (2)",
+        "lift the protection of the instance i-3",
+    ]
 
 
 def test_dead_member_is_removed_after_grace_period_and_snapshot_before_replacement() -> None:

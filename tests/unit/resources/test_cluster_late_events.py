@@ -155,6 +155,61 @@ def test_cancelled_shrink_to_the_earlier_members_waits_for_the_rollback_of_its_s
     assert len(world.etcd.voters) == 5
 
 
+def test_rollback_of_several_updates_is_handled(world: FakeStack) -> None:
+    """With the rollback disabled, the state no longer has the members to which a later rollback returns."""
+    members = world.member_entries
+    world.send_settings_event(StabilizationSeconds="6")
+    for number in (4, 5):
+        world.reconcile([*world.member_entries, world.create_member(number)])
+    world.roll_back_settings({**world.settings, "StabilizationSeconds": "5"})
+    world.roll_back_cluster(members)
+    assert len(world.etcd.voters) == 3
+
+
+def test_update_continues_although_the_instance_of_a_member_is_terminated(world: FakeStack) -> None:
+    world.kill(3)
+    world.instances.terminated.add(world.stack().state.members[2].instance)
+    assert "Endpoints" in world.send_cluster_event(world.member_entries)
+
+
+def test_update_is_not_taken_for_the_rollback_that_has_completed_before_it(
+    world: FakeStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An outdated status can follow a current one. A rollback would skip the checks of the settings."""
+    statuses = iter([UPDATE_STATUS])
+    monkeypatch.setattr(
+        world.stacks, "describe", lambda _: StackDescription(next(statuses, "UPDATE_ROLLBACK_COMPLETE"))
+    )
+    world.kill(2)
+    world.kill(3)
+    with pytest.raises(Refused, match="no quorum"):
+        deliver(world, build_settings_event(world, ClusterSize="5"))
+
+
+def test_settings_of_a_refused_update_do_not_make_the_current_ones_count_as_rolled_back(
+    world: FakeStack,
+) -> None:
+    """The late event restores the settings before the current ones, as a rollback of these would."""
+    set_status(world, ROLLBACK_STATUS)
+    world.roll_back_settings(world.settings)
+    deliver(world, build_settings_event(world, ClusterSize="1"))
+    assert "Endpoints" in world.send_cluster_event(world.member_entries)
+
+
+def test_rollback_of_the_settings_responds_if_a_late_event_overtakes_it(
+    world: FakeStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deliver_late_event(image: str) -> ImageDescription:
+        monkeypatch.undo()
+        deliver(world, build_settings_event(world, ClusterSize="4"))
+        return world.instances.describe_image(image)
+
+    settings = world.settings
+    world.send_settings_event(ImageId="ami-0123456789abcdef1")
+    monkeypatch.setattr(world.instances, "describe_image", deliver_late_event)
+    assert "Digest" in world.roll_back_settings(settings)
+
+
 def test_rollback_is_handled_after_the_state_was_rebuilt(world: FakeStack) -> None:
     members = world.member_entries
     world.resize(3, Replace3="green")

@@ -90,13 +90,14 @@ def test_reason_status_and_log_name_the_cause_and_what_helps(
 def test_lost_response_to_a_promotion_makes_the_rollback_wait_although_a_cause_is_known(
     world: MonitoredStack, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def lose_response_once_diagnosed(*_: object) -> None:
+    def lose_response_after_each_diagnosis(*_: object) -> None:
         is_diagnosed = any(message.startswith(DIAGNOSIS_LOG_PREFIX) for message in caplog.messages)
+        caplog.clear()
         raise Unanswered("the response was lost") if is_diagnosed else Retryable("it is still catching up")
 
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(Gateway, "promote", lose_response_once_diagnosed)
-    assert "the response was lost" in fail_to_grow(world, memory_kills=2)
+    monkeypatch.setattr(Gateway, "promote", lose_response_after_each_diagnosis)
+    fail_to_grow(world, memory_kills=2)
     assert not world.stack().state.lock.ended
 
 

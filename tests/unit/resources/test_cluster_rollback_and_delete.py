@@ -273,6 +273,17 @@ def test_unhealthy_moment_restarts_the_stabilization() -> None:
     assert since[3] - since[4] >= 16 + 20
 
 
+def test_shrink_back_to_the_earlier_members_is_refused_like_any_other() -> None:
+    """Only a rollback may remove members while one that stays is unhealthy."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    world.resize(5)
+    world.kill(2)
+    with pytest.raises(Refused, match=r"etcd-2 .* is not healthy"):
+        world.send_cluster_event(members, "shrink")
+    assert len(world.etcd.voters) == 5
+
+
 def test_removals_are_spaced_by_stabilization_time() -> None:
     world = FakeStack(settings={"StabilizationSeconds": "5"})
     members = world.create_cluster(4)
