@@ -95,9 +95,8 @@ def _find_evidence_of_lateness(
 
 def _are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
     """Return whether a rollback has restored the stored settings, and cannot be asking for those of this event."""
-    is_known = request.raw_properties in (stored.properties, stored.previous_properties)
-    is_rolled_back = hash_properties(request.raw_properties) in stored.rolled_back_digests
-    return is_rolled_back or (stored.origin == "rollback" and not is_known)
+    known_properties = (stored.properties, stored.previous_properties)
+    return stored.origin == "rollback" and request.raw_properties not in known_properties
 
 
 def _judge_cluster_event(
@@ -144,11 +143,12 @@ def _is_superseded_by_next_update(
 
     That other event proves that CloudFormation has accepted the current settings, so they are not from a late event.
     """
+    has_current_arrived = state.lock.settings_event_id == stored.lock.event_id != ""
+    has_changed = stored.previous_properties != stored.properties
     return (
-        state.lock.settings_event_id == stored.lock.event_id != ""
-        and properties.digest
-        == hash_properties(stored.previous_properties)
-        != hash_properties(stored.properties)
+        has_current_arrived
+        and has_changed
+        and properties.digest == hash_properties(stored.previous_properties)
     )
 
 
@@ -173,17 +173,20 @@ def _find_terminated_new_instance(
     return None
 
 
-def wait_for_twin_event(services: Services, request: Request, deadline: float) -> bool:
+def wait_for_twin_event(services: Services, request: Request, deadline: float, earlier_waits: int) -> bool:
     """Wait until the twin that has overtaken this event has finished. Return False if the lock's holder is no twin.
 
     A twin is another event with the same goal, as when a cancelled update is repeated. Nothing shows for which of them
     CloudFormation waits, so both must respond. The wait ends halfway to the deadline, because the twin may have died.
+
+    A settled state does not prove that the twin has responded. The pause therefore doubles with each of the
+    ``earlier_waits``, so that the two events cannot take the lock from each other forever.
     """
     clock = services.clock
     give_up_at = (clock.monotonic() + deadline) / 2
     state = services.state_store.read_state(request.prefix)[0]
     while state.lock.goal == request.goal and state.lock.event_id != request.event_id:
-        clock.sleep(POLL_INTERVAL_SECONDS)  # A twin that has just arrived has not unsettled the state yet.
+        clock.sleep(POLL_INTERVAL_SECONDS * 2**earlier_waits)
         state = services.state_store.read_state(request.prefix)[0]
         has_finished = state.deleting if request.action == "Delete" else state.settled
         if has_finished or state.lock.ended or clock.monotonic() >= give_up_at:

@@ -60,9 +60,10 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
         except (Refused, Retryable) as error:
             if not _is_out_of_reach_of_cleanup(stack, managed):
                 errors[managed.name] = error
-    for error in errors.values():
-        text = "; ".join(filter(None, (reason, error.problem.text, f"{', '.join(errors)} may still vote")))
-        raise Refused(text, f"fix this, then run {REPAIR_COMMAND}") from error
+    if errors:
+        cause = next(iter(errors.values()))
+        text = "; ".join(filter(None, (reason, cause.problem.text, f"{', '.join(errors)} may still vote")))
+        raise Refused(text, f"fix this, then run {REPAIR_COMMAND}") from cause
 
 
 def _try_to_read_view(stack: Stack) -> ClusterView | None:

@@ -589,7 +589,7 @@ class StoredSettings:
     image_name: str = ""
     """The name of the image, or empty if release 0.8 or earlier wrote these settings."""
     origin: str = ""
-    """Whether an ``update`` or a ``rollback`` has sent ``properties``, or ``unknown`` if CloudFormation did not say.
+    """Whether an ``update`` or a ``rollback`` has sent ``properties``, or ``unknown`` if that is not certain.
     It is empty if release 0.10 or earlier, or ``etcd-resize repair``, wrote these settings."""
     rolled_back_digests: tuple[str, ...] = ()
     """The digests of the settings that were rolled back and have not been stored again since, newest first."""

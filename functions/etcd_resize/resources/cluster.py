@@ -51,15 +51,16 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
     that this attempt may take. Raises Refused with the reason for the stack's events. Raises Overtaken or
     Unfinished if no response must be sent.
     """
-    deadline = services.clock.monotonic() + budget
+    deadline, waits = services.clock.monotonic() + budget, 0
     while True:
         stack = Stack(services, request.prefix)
         stack.acquire_lock(request, partial(admit_cluster_event, services, request))
         try:
             return _handle_event_while_locked(stack, request, deadline)
         except Overtaken:
-            if not wait_for_twin_event(services, request, deadline):
+            if not wait_for_twin_event(services, request, deadline, waits):
                 raise
+            waits += 1
 
 
 def _handle_event_while_locked(stack: Stack, request: Request, deadline: float) -> Attributes:
@@ -72,7 +73,7 @@ def _handle_event_while_locked(stack: Stack, request: Request, deadline: float) 
         record_forgotten_members(executor)
         is_rollback = is_rollback_of_members(services, request, lock.state, executor.desired_members)
         if request.action == "Delete":
-            _delete_cluster_or_protect_its_members(executor, publisher, is_rollback=is_rollback)
+            _delete_cluster(executor, publisher, is_rollback=is_rollback)
             return {}
         publisher.begin()
         if lock.state.recovery.unfinished:  # Only a rollback gets here. The recovery continues afterwards.
@@ -271,34 +272,34 @@ def _accept_incomplete_rollback(executor: StepExecutor, reason: Refused) -> None
     )
 
 
-def _delete_cluster_or_protect_its_members(
-    executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool
-) -> None:
-    """Prepare the deletion of the instances. If that fails in a rollback or in a shared cluster, protect them.
+def _delete_cluster(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> None:
+    """Prepare the deletion of the instances. If the cluster has other members, it stays, and only ours leave.
 
     CloudFormation terminates the instances even after a refusal, which could cost the other members their quorum.
+    Members that cannot leave are therefore protected.
     """
     try:
-        _delete_cluster(executor, publisher, is_rollback=is_rollback)
-    except (Refused, Retryable) as reason:
-        if (is_rollback or executor.stack.settings.endpoints) and not executor.stack.state.deleting:
-            try:
-                protect_stranded_members(executor)
-            except Refused as error:  # The response must give the reason of the refusal.
-                logger.warning("the deletion has failed (%s), and %s", reason, error)
-        raise
-
-
-def _delete_cluster(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> None:
-    """Prepare the deletion of the instances. If the cluster has other members, it stays, and only ours leave."""
-    stack = executor.stack
-    if stack.settings.endpoints and may_have_foreign_members(stack):
+        has_left = _leave_shared_cluster(executor, publisher, is_rollback=is_rollback)
+    except (Refused, Retryable):
         try:
-            resize_cluster(executor, publisher, HEALTH_TIMEOUT_SECONDS, is_rollback=is_rollback)
-        except Refused:  # No rollback follows that would publish the withdrawn addresses again.
-            publisher.finish(features.try_to_read_view(stack))
-            raise
-        delete_stack_keys(stack)
-    else:
+            protect_stranded_members(executor)
+        except Refused as error:  # The response must give the reason why the members could not leave.
+            logger.warning("%s", error)
+        raise
+    if not has_left:
         take_final_snapshot_and_unprotect_instances(executor)
     publisher.release()
+
+
+def _leave_shared_cluster(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> bool:
+    """Remove the stack's members from a cluster that may have other members. Return False if it has none."""
+    stack = executor.stack
+    if not (stack.settings.endpoints and may_have_foreign_members(stack)):
+        return False
+    try:
+        resize_cluster(executor, publisher, HEALTH_TIMEOUT_SECONDS, is_rollback=is_rollback)
+    except Refused:  # No rollback follows that would publish the withdrawn addresses again.
+        publisher.finish(features.try_to_read_view(stack))
+        raise
+    delete_stack_keys(stack)
+    return True

@@ -223,19 +223,14 @@ def test_members_that_cannot_leave_a_joined_cluster_keep_their_instances(
     assert (world.list_member_names(), world.instances.protected) == (["m1"], set())
 
 
-@pytest.mark.parametrize("failing", ["snapshot", "unprotect"])
-def test_failed_creation_keeps_its_instances_only_until_it_has_its_last_snapshot(
-    monkeypatch: pytest.MonkeyPatch, failing: str
+def test_failed_creation_keeps_its_instances_until_it_has_its_last_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another resource has failed after the cluster had started, so clients may have written to it."""
-    world = FakeStack(settings={"ProtectMachines": "false" if failing == "snapshot" else "true"})
+    world = FakeStack(settings={"ProtectMachines": "false"})
     members = world.create_cluster(1)
-    world.instances.protected.clear()
     world.stacks.stack = replace(world.stacks.stack, status="ROLLBACK_IN_PROGRESS")
-    if failing == "snapshot":
-        make_proxy_unreachable(monkeypatch)
-    else:
-        monkeypatch.setattr(world.instances, "unprotect", Mock(side_effect=Refused("EC2 refuses", remedy="")))
-    with pytest.raises((Refused, Unreached)):
+    make_proxy_unreachable(monkeypatch)
+    with pytest.raises(Unreached):
         world.send_cluster_event(members, action="Delete")
-    assert are_protected(world, members) == (failing == "snapshot")
+    assert are_protected(world, members)

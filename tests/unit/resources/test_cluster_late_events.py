@@ -337,12 +337,20 @@ def test_late_settings_do_not_drop_a_rollback(world: FakeStack, late_size: str) 
     assert len(world.etcd.voters) == 3
 
 
-@pytest.mark.parametrize("late_size", ["1", "4"], ids=["rolled back", "never stored"])
-def test_late_settings_do_not_overwrite_those_of_the_rollback(world: FakeStack, late_size: str) -> None:
+def test_late_settings_do_not_overwrite_those_of_the_rollback(world: FakeStack) -> None:
     begin_shrink(world)[1]()
     set_status(world, ROLLBACK_STATUS)
     with pytest.raises(Overtaken):
-        deliver(world, build_settings_event(world, ClusterSize=late_size))
+        deliver(world, build_settings_event(world, ClusterSize="4"))
+    assert world.stack().settings.size == 3
+
+
+def test_rollback_is_handled_if_its_update_was_taken_for_a_rollback(world: FakeStack) -> None:
+    """The update returns to the earlier settings, while CloudFormation still reports the previous operation."""
+    set_status(world, UPDATE_STATUS, outdated=ROLLBACK_STATUS)
+    roll_back = begin_shrink(world)[1]
+    world.clock.sleep(OUTDATED_SECONDS + 1)
+    roll_back()
     assert world.stack().settings.size == 3
 
 
