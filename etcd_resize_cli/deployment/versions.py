@@ -18,7 +18,8 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
     running.
 
     The last entry of ``versions`` is the target. Earlier entries are intermediate releases for which the user
-    supplies a checksum, like ``3.7.5#sha256=…``. Raise CommandError if there is no upgrade path.
+    supplies a checksum, like ``3.7.5#sha256=…``. They take the place of the older patch releases that are built in.
+    Raise CommandError if there is no upgrade path.
     """
     by_version = {releases.parse_version(version): version for version in versions}
     target = versions[-1]
@@ -38,6 +39,8 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
                     or f"there is no upgrade path from etcd {current} to {target}"
                 )
             )
+        if releases.parse_version(step) != releases.parse_version(target):
+            step = releases.find_newer_patch_release(step, versions[:-1]) or step
         current = step
         upgrade_path.append(by_version.get(releases.parse_version(step), step))
     return upgrade_path

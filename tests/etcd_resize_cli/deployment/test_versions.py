@@ -35,3 +35,9 @@ def test_upgrade_includes_all_required_intermediate_versions(
 def test_impossible_upgrade_is_refused_with_reason(current: str, target: str, reason: str) -> None:
     with pytest.raises(CommandError, match=reason):
         versions.plan_upgrade_steps(current, [target])
+
+
+def test_named_intermediate_release_replaces_an_older_built_in_one() -> None:
+    named = ["3.6.99#sha256=ab", "3.7.99#sha256=cd"]
+    assert versions.plan_upgrade_steps("3.5.99", named) == named
+    assert versions.plan_upgrade_steps("3.6.5", ["3.6.99", "3.6.20"]) == ["3.6.20"]
