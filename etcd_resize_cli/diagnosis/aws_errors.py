@@ -95,7 +95,7 @@ AWS_ERROR_ADVICE = (
         " samconfig` prints, or [name your own bucket](security.md#extend-the-service-role) in the role.",
     ),
     Advice(
-        ("is not authorized to perform…layer:…-DepLayer",),
+        ("is not authorized…AwsSamAutoDependencyLayerNestedStack",),
         "`sam sync` adds layers of its own, and is not meant for a stack that holds data. Do not extend the service"
         " role for it. Run `sam build`, and then `sam deploy`.",
     ),

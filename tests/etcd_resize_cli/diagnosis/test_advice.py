@@ -134,3 +134,13 @@ def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
 )
 def test_errors_from_new_accounts_and_deleted_resources_have_advice(message: str, expected: str) -> None:
     assert expected in look_up_remedy(message).remedy
+
+
+@pytest.mark.parametrize("role", ["etcd-resize", "etcd-resize-orders"])
+def test_denial_that_sam_sync_causes_is_no_reason_to_extend_the_role(role: str) -> None:
+    problem = look_up_remedy(
+        f"User: arn:aws:sts::1:assumed-role/{role}/AWSCloudFormation is not authorized to perform:"
+        " cloudformation:CreateStack on resource:"
+        " arn:aws:cloudformation:us-east-1:1:stack/orders-AwsSamAutoDependencyLayerNestedStack-1A2B/*"
+    )
+    assert (problem.remedy.startswith("sam sync adds layers"), problem.command) == (True, "")
