@@ -324,9 +324,10 @@ class Lock:
             # The state belongs to an earlier stack with this name.
             if state.stack_id not in {"", request.stack_id}:
                 state = State(lock=state.lock, members=state.members)
-            settings_event_id = admit(state)  # This can take a while, which must not count against a timeout.
             lock = build_next_lock_record(state.lock, request, get_time())
-            lock = replace(lock, settings_event_id=settings_event_id)
+            lock = replace(lock, settings_event_id=admit(state))
+            if lock.attempt == 1:  # The admission can take a while, which must not count against a timeout.
+                lock = replace(lock, started_at=get_time())
             previous_event_ended = state.settled or state.lock.ended
             self.previous_event_may_be_running = (
                 state.lock.event_id not in {"", request.event_id} and not previous_event_ended
