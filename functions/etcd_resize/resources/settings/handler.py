@@ -136,7 +136,8 @@ def _record_origin(
         return replace(record, origin=origin)
     digests = previous.rolled_back_digests
     if record.properties == previous.properties:
-        origin = origin if rolls_back else previous.origin
+        # Lambda can repeat the event of the failed update during its rollback.
+        origin = origin if rolls_back and previous.lock.attempt == 1 else previous.origin
     elif rolls_back and record.properties != previous.previous_properties:
         origin = "unknown"
     elif rolls_back and previous.origin == "update":
