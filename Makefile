@@ -306,6 +306,10 @@ picture: .venv/stamp ## copy the last demo's timeline into docs, for the README
 faults: tools ## inject every listed fault during resizes, and check the guarantees
 	@$(PY) -m playground.faults
 
+.PHONY: sequences
+sequences: .venv/stamp ## run random sequences of updates on the fakes for ten minutes; OPTIONS='--minutes 30' or '--seeds 7'
+	@PYTHONPATH=functions $(PY) -m tests.support.fakes.updates $(OPTIONS)
+
 .PHONY: histories
 histories: tools etcd-versions ## run random histories of updates and faults for ten minutes; OPTIONS='--minutes 60' or '--seeds 7'
 	@$(PY) -m playground.faults.histories $(PLAYGROUND_OPTIONS)

@@ -1,442 +1,333 @@
-"""Generate random sequences of resizes, failures and crashes on a fake stack, and check its invariants."""
+"""Generate random sequences of whole stack updates on a fake stack, and check what users rely on.
+
+A failure prints its sequence as Python code, which can be pasted into a test. The package ``updates`` has the parts.
+"""
 
 from __future__ import annotations
 
-import dataclasses
-import itertools
-import threading
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from typing import Any
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from random import Random
+from typing import Any, ClassVar
 
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
-
-from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Unfinished
-from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
-from etcd_resize.model.membership import Member, compute_quorum_size
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.maintenance.healing import build_replacement_parameters
+from etcd_resize.model.records import AutomaticReplacement
+from etcd_resize_cli.diagnosis.actions import Replace, Subcommand
+from tests.support.checkout.templates import TEMPLATE_DEFAULTS
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_instance, get_entry_number
+from tests.support.fakes.named_stack import NamedStack
+from tests.support.fakes.updates import checks, generation
+from tests.support.fakes.updates.deployment import (
+    NEGATIVE_TTL_SECONDS,
+    At,
+    Deployer,
+    Incident,
+    evaluate_stack_settings,
+)
+from tests.support.fakes.updates.incidents import DeliverLate, FailMember, Outage, RecoverMembers, RunSchedule
+from tests.support.fakes.updates.instrumentation import add_checkpoints, watch_etcd_changes
+from tests.support.fakes.updates.invocations import SharedClock, get_current_invocation, pass_checkpoint
 
-MAX_CLUSTER_SIZE = 5
-LAMBDA_ATTEMPTS = 3
-MEMBER_INDEX_SETS = st.sets(st.integers(0, MAX_CLUSTER_SIZE - 1), max_size=2)
+STEP_COUNT = 6
+MAX_ADVISED_COMMANDS = 4
+RECOVERY_PROBABILITY = 0.6
+"""How often the failed members recover before an update. Otherwise, most later updates would be refused."""
+REPETITION_PROBABILITY = 0.2
+STEP_WEIGHTS = {"update": 16, "incident": 2, "outage": 2, "image": 1}
+INITIAL_PARAMETERS = TEMPLATE_DEFAULTS | {
+    "VpcId": "vpc-1",
+    "SubnetIds": generation.SUBNET_LISTS[0],
+    "TimeoutSeconds": "60",
+}
 
 
-class Killed(BaseException):
-    """A simulated crash of the function. No code catches it, and no response is sent."""
+@dataclass(frozen=True)
+class Step:
+    """A call of one of the machine's steps."""
+
+    name: str
+    arguments: tuple[Any, ...] = ()
+
+    def __str__(self) -> str:
+        return f"machine.{self.name}({', '.join(map(repr, self.arguments))})"
 
 
-class Interleaver:
-    """A scheduler that interleaves two functions in one process.
+class ResizeStateMachine:
+    """A stack that goes through updates, rollbacks and outages, and is checked after each step.
 
-    ``runs`` gives the length of each time slice, as a number of checkpoints.
+    The steps take plain values, so hand-written tests call them, too.
     """
 
-    def __init__(self, runs: Iterable[int]) -> None:
-        self._runs = iter(runs)
-        self._checkpoints_left = next(self._runs, 1)
-        self._gates = {False: threading.Semaphore(0), True: threading.Semaphore(0)}
-        self._first: threading.Thread | None = None
-        self._ended = False
+    totals: ClassVar[Counter[str]] = Counter()
+    """The numbers of sequences, updates, rollbacks and incidents in this process."""
 
-    def run_interleaved(self, first: Callable[[], None], second: Callable[[], None]) -> None:
-        """Run ``first`` for one time slice, then alternate between both functions."""
-        problems: list[BaseException] = []
-
-        def run() -> None:
-            try:
-                first()
-            except BaseException as problem:  # noqa: BLE001 - it is raised again below
-                problems.append(problem)
-            self._ended = True
-            self._gates[False].release()
-
-        self._first = threading.Thread(target=run)
-        self._first.start()
-        self._gates[False].acquire()
-        try:
-            second()
-        finally:
-            ended, self._ended = self._ended, True
-            if not ended:
-                self._gates[True].release()
-            self._first.join()
-        if problems:
-            raise problems[0]
-
-    def checkpoint(self) -> None:
-        """Switch to the other function if the time slice is used up. This is called after each change and sleep."""
-        self._checkpoints_left -= 1
-        if self._checkpoints_left > 0 or self._ended:
-            return
-        self._checkpoints_left = next(self._runs, 1)
-        is_first = threading.current_thread() is self._first
-        self._gates[not is_first].release()
-        self._gates[is_first].acquire()
-
-
-class ResizeStateMachine(RuleBasedStateMachine):
-    """A stack that starts with one member, and whose size and members the rules change."""
+    world: NamedStack
+    deployer: Deployer
 
     def __init__(self) -> None:
-        super().__init__()
-        self.world = self.create_world()
-        self.events = itertools.count(1)
-        self.changes_left: int | None = None
-        self.interruption: Callable[[], object] | None = None
-        self.interleaver: Interleaver | None = None
-        self.response_is_lost = False
-        self.resizing = False
-        self.status = ""
-        self.world.clock.ticks.append(self._checkpoint)
-        self._instrument_etcd()
-        self.members: list[str] = []
-        assert self.deploy([self.world.launch_member("etcd-1")])
+        self.steps: list[Step] = []
+        self.transcript = ["machine = ResizeStateMachine()"]
+        self.exceptions: set[checks.StatedException] = set()
+        """The stated exceptions whose causes have occurred since the stack last kept their promises."""
 
-    def create_world(self) -> FakeStack:
-        return FakeStack(boot_seconds=20)
+    # --- Random sequences ---
 
-    @initialize(size=st.integers(1, MAX_CLUSTER_SIZE))
-    def set_initial_size(self, size: int) -> None:
-        self.resize(size)
+    def run_random_sequence(self, seed: int) -> None:
+        """Run the sequence of this seed, from the creation of the stack to the final checks."""
+        random = Random(seed)  # noqa: S311 - The sequence must be repeatable.
+        self.create_stack(generation.draw_initial_parameters(random))
+        for _ in range(STEP_COUNT):
+            if self.world.etcd.down and random.random() < RECOVERY_PROBABILITY:
+                self.cause_incident(RecoverMembers())
+            (kind,) = random.choices([*STEP_WEIGHTS], [*STEP_WEIGHTS.values()])
+            if kind == "incident":
+                self.cause_incident(generation.draw_incident(random))
+            elif kind == "outage":
+                dead, hidden = (random.sample(range(5), random.choice((0, 1, 1, 2))) for _ in range(2))
+                self.run_unattended_outage(dead, hidden[1:], random.randint(1, 10), random.random() < 0.3)
+            elif kind == "image":
+                self.publish_newer_image()
+            else:
+                self.update_stack(self._draw_changes(random), generation.draw_incidents(random))
+        self.recover_and_resize()
 
-    # --- failures and scheduled events ---
+    def _draw_changes(self, random: Random) -> Mapping[str, str]:
+        """Draw the parameters of an update. After a rollback, the user sometimes tries the same ones again."""
+        has_rolled_back = self.deployer.status == "UPDATE_ROLLBACK_COMPLETE"
+        if (
+            has_rolled_back
+            and self.steps[-1].name == "update_stack"
+            and random.random() < REPETITION_PROBABILITY
+        ):
+            return dict(self.steps[-1].arguments[0])
+        return generation.draw_changes(random, self.deployer.revision.parameters)
 
-    @rule(number=st.integers(0, MAX_CLUSTER_SIZE - 1))
-    def fail_member(self, number: int) -> None:
-        if voters := self.world.etcd.voters:
-            self.world.etcd.down.add(voters[number % len(voters)].id)
+    # --- Steps ---
 
-    @rule(number=st.integers(0, MAX_CLUSTER_SIZE - 1), after=st.integers(0, 12))
-    def schedule_member_failure_during_resize(self, number: int, after: int) -> None:
-        self.changes_left, self.interruption = after, lambda: self.fail_member(number)
+    def create_stack(self, changes: Mapping[str, str]) -> None:
+        """Create the stack with these parameters, and the defaults for all others."""
+        self.totals["sequences"] += 1
+        parameters = INITIAL_PARAMETERS | {**changes}
+        self.world = world = NamedStack(
+            settings=evaluate_stack_settings(parameters, events.IMAGE_ID),
+            clock=SharedClock(now=1_795_000_000.0),
+        )
+        for zone_id, name in generation.USER_ZONES.items():
+            world.route53.create_zone(zone_id, name).negative_ttl_seconds = NEGATIVE_TTL_SECONDS
+        world.route53.create_zone(generation.UNUSED_ZONE_ID, "corp.internal", is_associated=False)
+        self.deployer = Deployer(world, parameters, lambda line: self.transcript.append(f"#   {line}"))
+        add_checkpoints(world)
+        watch_etcd_changes(world, self._pause_before_change, pass_checkpoint)
+        with self._run_step("create_stack", changes):
+            self.deployer.update_stack({})
+            run_maintenance_action(world.stack(), {"action": "snapshot"}, world.budget)
 
-    @rule()
-    def recover_member(self) -> None:
-        if self.world.etcd.down:
-            self.world.etcd.down.pop()
+    def update_stack(self, changes: Mapping[str, str], incidents: Sequence[At] = ()) -> str:
+        """Run a whole update, and return the reason of its rollback, if any."""
+        with self._run_step("update_stack", changes, incidents):
+            reason = self._run_update(changes, incidents)
+            self._run_automatic_update()
+        return reason
 
-    @rule(after=st.integers(0, 12))
-    def schedule_function_crash(self, after: int) -> None:
-        self.changes_left, self.interruption = after, self._kill
+    def cause_incident(self, incident: Incident) -> None:
+        """Let an incident happen while the stack is at rest."""
+        with self._run_step("cause_incident", incident):
+            incident.strike(self.deployer)
+            self.deployer.end_outages()
+            self.deployer.finish_paused_invocations()
+            self._run_automatic_update()
 
-    @rule()
-    def lose_next_response(self) -> None:
-        """Lose the next response, so that CloudFormation rolls back although the function has done its work."""
-        self.response_is_lost = True
-
-    @rule()
-    def advance_clock(self) -> None:
-        self.world.clock.sleep(10)
-
-    @rule()
-    def run_scheduled_defragmentation(self) -> None:
-        """Run the automatic defragmentation on databases that all have a lot of free space."""
-        etcd = self.world.etcd
-        etcd.sizes, before = {member.id: (10**9, 0) for member in etcd.members}, etcd.versions
-        etcd.versions = dict.fromkeys(etcd.sizes, "3.6.17")
-        with suppress(EtcdResizeError):
-            run_maintenance_action(self.world.stack(), {"action": "tidy"}, 60.0)
-        etcd.sizes, etcd.versions = {}, before
-
-    @rule(after=st.integers(0, 12))
-    def schedule_defragmentation_during_resize(self, after: int) -> None:
-        self.changes_left, self.interruption = after, self.run_scheduled_defragmentation
-
-    @rule(dead=MEMBER_INDEX_SETS, unseen=MEMBER_INDEX_SETS, minutes=st.integers(1, 12), helps=st.booleans())
-    def run_unattended_outage(self, dead: set[int], unseen: set[int], minutes: int, helps: bool) -> None:  # noqa: FBT001
-        """Fail some members, hide other healthy members from the function, and run the health check every minute.
+    def run_unattended_outage(
+        self,
+        dead: Sequence[int],
+        hidden: Sequence[int],
+        minutes: int,
+        helps: bool = False,  # noqa: FBT001, FBT002 - A Step has no keywords.
+    ) -> None:
+        """Fail some members, hide others from the functions, and run the health function every minute.
 
         If ``helps`` is true, restarting an instance makes its member healthy again.
         """
-        voters = self.world.etcd.voters
-        self.world.etcd.down |= {voters[number % len(voters)].id for number in dead if voters}
-        self.world.etcd.hidden = {voters[number % len(voters)].id for number in unseen if voters}
-        for _ in range(minutes):
-            self.world.clock.sleep(60)
-            self.run_health_check(helps=helps)
-
-    @rule(after=st.integers(0, 12))
-    def schedule_health_check_during_resize(self, after: int) -> None:
-        self.changes_left, self.interruption = after, self.run_health_check
-
-    def run_health_check(self, *, helps: bool = False) -> None:
-        """Run ``ClusterHealth`` with HealAfterMinutes=5. EC2 and CloudFormation carry out its requests immediately."""
-        world, restarts, updates = self.world, self.world.instances.power_actions, self.world.stacks.updates
-        status = "UPDATE_IN_PROGRESS" if self.resizing else self.status
-        world.stacks.stack = dataclasses.replace(world.stacks.stack, status=status)
-        report = check_cluster_health(world.stack())
-        healing = heal_dead_member(world.stack(), report, 300.0).step_text if report else ""
-        if not (restarts or updates):
-            return
-        assert status == "UPDATE_COMPLETE" or not updates, f"{healing} in {status}"
-        assert not self.resizing, f"{healing} during a resize"
-        if restarts:
-            address = world.machines[restarts.pop().rpartition(" ")[2]].identity.peer_url
-            (member,) = (listed for listed in world.etcd.members if address in listed.peer_urls)
-            assert not world.etcd.is_serving(member) or member.id in world.etcd.hidden, (
-                f"{healing}, which serves"
-            )
-            rest = [voter for voter in world.etcd.running_voters if voter != member]
-            assert len(rest) >= compute_quorum_size(len(world.etcd.voters)), (
-                f"{healing} takes the quorum away"
-            )
-            world.etcd.down -= {member.id} if helps else set()
-        if updates:
-            (value,) = updates.pop().values()
-            name = f"etcd-{value.partition('-')[2]}"
-            assert all(
-                map(world.etcd.is_serving, (voter for voter in world.etcd.voters if voter.name != name))
-            ), healing
-            self.replace({int(name.rpartition("-")[2]) - 1})
-
-    @rule()
-    def publish_newer_image(self) -> None:
-        """Publish an image, and assert that RefreshDays gives it to all members in one update or to none.
-
-        The refresh is never attempted a second time.
-        """
-        world, updates = self.world, self.world.stacks.updates
-        world.images.current = f"ami-{next(self.events):017x}"
-        world.images.dates[world.images.current] = world.clock.now
-        status = "UPDATE_IN_PROGRESS" if self.resizing else self.status
-        world.stacks.stack = dataclasses.replace(world.stacks.stack, status=status)
-        if report := check_cluster_health(world.stack()):
-            hour = time.strftime("%a-%H", time.gmtime(world.clock.now))
-            results = [
-                replace_outdated_members_if_due(world.stack(), report, 0, hour).step_text for _ in range(2)
-            ]
-        if not updates:
-            return
-        assert [[*update] for update in updates] == [["AutomaticReplacement"]], results
-        updates.clear()
-        assert status == "UPDATE_COMPLETE", f"{results} in {status}"
-        assert all(map(world.etcd.is_serving, world.etcd.members)), results
-        assert len(world.etcd.voters) == len(self.members), results
-        self.replace(set(range(len(self.members))))
-
-    @rule(after=st.integers(0, 12))
-    def schedule_new_image_during_resize(self, after: int) -> None:
-        self.changes_left, self.interruption = after, self.publish_newer_image
-
-    # --- what the user does ---
-
-    @rule(size=st.integers(1, MAX_CLUSTER_SIZE))
-    def resize(self, size: int) -> None:
-        new = [
-            self.world.launch_member(f"etcd-{number}") for number in range(len(self.members) + 1, size + 1)
-        ]
-        self.deploy([*self.members[:size], *new])
-
-    @rule(numbers=st.sets(st.integers(0, MAX_CLUSTER_SIZE - 1), min_size=1))
-    def replace(self, numbers: set[int]) -> None:
-        self.deploy(
-            [
-                self.world.launch_member(f"etcd-{number + 1}") if number in numbers else entry
-                for number, entry in enumerate(self.members)
-            ]
-        )
-
-    @rule(size=st.integers(1, MAX_CLUSTER_SIZE), after=st.integers(0, 12))
-    def resize_and_cancel(self, size: int, after: int) -> None:
-        """Pause the function during an update, run the complete rollback, and then resume the update."""
-        before = self.members
-
-        def roll_back() -> None:
-            assert self.send(before), "a rollback was refused"
-
-        self.changes_left, self.interruption = after, roll_back
-        new = [self.world.launch_member(f"etcd-{number}") for number in range(len(before) + 1, size + 1)]
-        resized = [*before[:size], *new]
-        try:
-            self.world.send_cluster_event(resized, f"event-{next(self.events)}")
-        except Overtaken:
-            self.clean_up(before, resized)
-        except (Refused, Unfinished):
-            assert self.send(before), "a rollback was refused"
-            self.clean_up(before, resized)
-        else:
-            self.clean_up(resized, before)
-        self.changes_left = self.interruption = None
-
-    @rule(
-        size=st.integers(1, MAX_CLUSTER_SIZE),
-        begin=st.integers(1, 120),
-        runs=st.lists(st.integers(1, 20), max_size=8),
-    )
-    def resize_and_cancel_concurrently(self, size: int, begin: int, runs: list[int]) -> None:
-        """Run the functions of an update and of its rollback concurrently."""
-        before = self.members
-        ended: list[list[str]] = []
-        new = [self.world.launch_member(f"etcd-{number}") for number in range(len(before) + 1, size + 1)]
-        resized = [*before[:size], *new]
-
-        def update() -> None:
-            try:
-                self.world.send_cluster_event(resized, event)
-            except (Overtaken, Refused, Unfinished, Killed):
-                return
-            ended.append(resized)
-
-        def roll_back() -> None:
-            if not ended:
-                assert self.send(before), "a rollback was refused"
-
-        event = f"event-{next(self.events)}"
-        healthy = not self.world.etcd.down and len(self.world.list_member_names()) == len(before)
-        self.interleaver = Interleaver([begin, *runs])
-        self.interleaver.run_interleaved(update, roll_back)
-        self.interleaver = None
-        self.clean_up(ended[0] if ended else before, resized if not ended else before)
-        if healthy and not self.world.etcd.down:
-            assert self.world.list_member_names() == sorted(entry.partition("@")[0] for entry in self.members)
-            assert len(self.world.etcd.members) == len(self.members)
-
-    # --- CloudFormation and Lambda ---
-
-    def deploy(self, entries: list[str]) -> bool:
-        succeeded = self._deploy(entries)
-        self.status = "UPDATE_COMPLETE" if succeeded else "UPDATE_ROLLBACK_COMPLETE"
-        return succeeded
-
-    def _deploy(self, entries: list[str]) -> bool:
-        before = self.members
-        if self.send(entries):
-            if not self.response_is_lost:
-                self.clean_up(entries, before)
-                return True
-            self.response_is_lost = False
-            if not self.send(
-                before
-            ):  # The rollback is refused like an unsafe shrink. An operator repairs the members and continues it.
-                self._recover_all_members()
-        assert self.send(before), "a rollback was refused"
-        self.clean_up(before, entries)
-        return False
-
-    def send(self, entries: list[str]) -> bool:
-        """Send one event with up to three attempts, as Lambda does, and return whether it succeeded."""
-        event = f"event-{next(self.events)}"
-        action = "Update" if self.members else "Create"
-        for _ in range(LAMBDA_ATTEMPTS):
-            try:
-                self.world.send_cluster_event(entries, event, action)
-            except Refused:
-                return False
-            except (Unfinished, Killed):
+        with self._run_step("run_unattended_outage", dead, hidden, minutes, helps):
+            voters = self.world.etcd.voters
+            for index in dead:
+                FailMember(index).strike(self.deployer)
+            self.world.etcd.hidden = {voters[index % len(voters)].id for index in hidden}
+            for _ in range(minutes):
                 self.world.clock.sleep(60)
-                continue
-            return True
-        return False
+                RunSchedule("health", helps=helps).strike(self.deployer)
+                self._run_automatic_update()
+            self.world.etcd.hidden.clear()
 
-    def clean_up(self, now: list[str], candidates: list[str]) -> None:
-        self.members = now
-        for entry in candidates:
-            if entry not in now:
-                self.world.terminate(entry)
-
-    # --- invariants ---
-
-    @invariant()
-    def assert_learners_start_promptly(self) -> None:
-        assert self.world.longest_unstarted <= 60 + 10  # Lambda runs a killed function again after a minute
-
-    def teardown(self) -> None:
-        """Recover all members, replace the lost ones, and assert that a single deploy reaches each size."""
-        self.changes_left, self.response_is_lost = None, False
-        self._recover_all_members()
-        lost = {
-            number
-            for number in range(1, len(self.members) + 1)
-            if f"etcd-{number}" not in self.world.list_member_names()
-        }
-        if lost:
-            self.replace({number - 1 for number in lost})
-        for size in (3, 1):
-            self.world.clock.sleep(10)
-            new = [
-                self.world.launch_member(f"etcd-{number}")
-                for number in range(len(self.members) + 1, size + 1)
-            ]
-            assert self.deploy([*self.members[:size], *new])
-            assert self.world.list_member_names() == [f"etcd-{number}" for number in range(1, size + 1)]
-            assert self.world.instances.protected == {entry.rpartition("/")[2] for entry in self.members}
-            if size > 1:
-                self._assert_dead_member_is_replaced()
-                before = {*self.members}
-                self.publish_newer_image()
-                assert not before & {*self.members}, "a member has the old image"
-
-    def _recover_all_members(self) -> None:
-        self.world.etcd.down.clear()
-        self.world.etcd.hidden.clear()
-
-    def _assert_dead_member_is_replaced(self) -> None:
-        dead = self.world.etcd.voters[-1]
-        self.world.etcd.down.add(dead.id)
-        for _ in range(7):
-            self.world.clock.sleep(60)
-            self.run_health_check()
-        assert dead not in self.world.etcd.members, "it was not replaced"
-        assert self.world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
-
-    # --- instrumentation ---
-
-    def _checkpoint(self) -> None:
-        if self.interleaver:
-            self.interleaver.checkpoint()
-
-    def _kill(self) -> None:
-        raise Killed
-
-    def _instrument_etcd(self) -> None:
-        """Wrap etcd's client to assert that every change keeps the quorum, and to run ``interruption`` before one."""
-        connect = self.world.etcd.connect
-
-        def connect_instrumented(*arguments: Any) -> Any:
-            gateway = connect(*arguments)
-            for name in ("add_learner", "promote", "remove", "move_leader"):
-                setattr(gateway, name, self._wrap_change(getattr(gateway, name)))
-            gateway.defragment = self._wrap_defragment(gateway.defragment)  # type: ignore[method-assign, assignment]
-            return gateway
-
-        self.world.etcd.connect = connect_instrumented  # type: ignore[method-assign, assignment]
-
-    def _wrap_defragment(self, defragment: Callable[[Member], None]) -> Callable[[Member], None]:
-        """Wrap a defragmentation to assert that all members are healthy and that no resize is running.
-
-        Both conditions are necessary because a member does not respond while it is being defragmented.
-        """
-
-        def checked_defragment(member: Member) -> None:
-            etcd = self.world.etcd
-            assert not self.resizing, "defragmented during a resize"
-            assert len(etcd.running_voters) == len(etcd.members), "defragmented while a member was missing"
-            defragment(member)
-
-        return checked_defragment
-
-    def _wrap_change(self, change: Callable[..., None]) -> Callable[..., None]:
-        def checked_change(*arguments: Any, **keywords: Any) -> None:
-            if self.changes_left is not None:
-                self.changes_left -= 1
-                if self.changes_left < 0 and self.interruption:
-                    happens, self.interruption, self.changes_left = self.interruption, None, None
-                    self.resizing = True
-                    try:
-                        happens()
-                    finally:
-                        self.resizing = False
-            etcd = self.world.etcd
-            had = etcd.has_quorum
-            change(*arguments, **keywords)
-            if had:
-                assert len(etcd.running_voters) >= compute_quorum_size(len(etcd.voters)), (
-                    f"{change} took the quorum away"
+    def publish_newer_image(self) -> None:
+        """Publish an image, and run the health function twice in the next hour in which it may replace members."""
+        world, hour = self.world, self.deployer.revision.parameters["RefreshHour"][:6]
+        with self._run_step("publish_newer_image"):
+            world.images.current = f"ami-{len(world.images.dates) + 100:017x}"
+            world.images.dates[world.images.current] = world.clock.now
+            hours = (2 * 86400 + 3600 * count for count in range(7 * 24))
+            world.clock.sleep(
+                next(
+                    wait
+                    for wait in hours
+                    if time.strftime("%a-%H", time.gmtime(world.clock.now + wait)) == hour
                 )
-            self._checkpoint()
+            )
+            for _ in range(2):
+                RunSchedule("health").strike(self.deployer)
+            assert len(world.stacks.updates) <= 1, "the members are replaced twice for one image"
+            self._run_automatic_update()
 
-        return checked_change
+    def recover_and_resize(self) -> None:
+        """End all faults, follow the advice of ``status``, and assert that the stack is whole and can be resized."""
+        with self._run_step("recover_and_resize"):
+            while self.deployer.delayed:
+                DeliverLate().strike(self.deployer)
+            RecoverMembers().strike(self.deployer)
+            self.deployer.delete_leftover_names()
+            self.world.clock.sleep(3600)
+            RunSchedule("renewal").strike(self.deployer)
+            if self._needs_repair():
+                return
+            self._follow_advice()
+            self.exceptions.clear()
+            parameters = self.deployer.revision.parameters
+            size = int(parameters["ClusterSize"])
+            self._run_update_or_fail({"ClusterSize": str(size - 1 or 2)})
+            instances = {*map(get_entry_instance, self.deployer.revision.entries)}
+            unprotected = instances - self.world.instances.protected
+            assert parameters["ProtectMachines"] == "false" or not unprotected, (
+                f"{unprotected} lack protection"
+            )
+
+    @contextmanager
+    def _run_step(self, name: str, *arguments: object) -> Iterator[None]:
+        """Record a step, check the stack after it, and add the whole sequence to the error of a failure."""
+        self.steps.append(Step(name, arguments))
+        self.transcript.append(str(self.steps[-1]))
+        try:
+            yield
+            self._check_stack_at_rest()
+        except Exception as error:
+            self.deployer.close()
+            error.add_note("\n".join(self.transcript))
+            raise
+
+    # --- Updates ---
+
+    def _run_update(self, changes: Mapping[str, str], incidents: Sequence[At] = ()) -> str:
+        world, deployer = self.world, self.deployer
+        had_failed_member, had_stopped_instance = bool(world.etcd.down), bool(world.instances.stopped)
+        world.longest_unstarted = 0.0
+        reason = deployer.update_stack(changes, incidents)
+        self.totals.update(updates=1, rollbacks=bool(reason), incidents=len(deployer.struck))
+        struck = [at.incident for at in deployer.struck]
+        has_fault = had_failed_member or any(isinstance(fault, FailMember | Outage) for fault in struck)
+        causes = {
+            checks.LATE_ROLLBACK_OF_UPGRADE: reason and self._has_newer_voters_than_stack(),
+            checks.FAULT_IN_ROLLBACK: reason and has_fault,
+            checks.FAILED_ROLLBACK: deployer.has_rollback_failed,
+            checks.ROUTE_53_OUTAGE: Outage("Route 53") in struck,
+            checks.UNREACHABLE_AGENT: had_stopped_instance
+            or Outage("proxy") in struck
+            or any(isinstance(fault, FailMember) and fault.stops_instance for fault in struck),
+        }
+        self.exceptions |= {exception for exception, has_occurred in causes.items() if has_occurred}
+        assert struck or world.longest_unstarted <= 10, "a learner was added long before it could start"
+        return reason
+
+    def _run_update_or_fail(self, changes: Mapping[str, str]) -> None:
+        self.deployer.log(f"update {changes}")
+        reason = self._run_update(changes)
+        assert not reason, f"an update without any fault has rolled back: {reason}"
+
+    def _has_newer_voters_than_stack(self) -> bool:
+        """Return whether all voters run a newer minor version of etcd than one of the stack's instances."""
+        etcd, machines = self.world.etcd, self.world.machines
+        oldest = min(machines[get_entry_instance(entry)].version for entry in self.deployer.revision.entries)
+        return all(etcd.versions[voter.id][:3] > oldest[:3] for voter in etcd.voters)
+
+    def _run_automatic_update(self) -> None:
+        """Carry out the update that the health function has requested, if any."""
+        etcd, requests = self.world.etcd, self.world.stacks.updates
+        if not requests:
+            return
+        changes = requests.pop()
+        self.deployer.log(f"the stack updates itself with {changes}")
+        numbers = AutomaticReplacement.parse(changes["AutomaticReplacement"]).members
+        others = [voter for voter in etcd.voters if get_entry_number(voter.name) not in numbers]
+        assert all(map(etcd.is_serving, others)), "the stack updates itself while another member is down"
+        self._run_update(changes)
+
+    def _needs_repair(self) -> bool:
+        """Return whether only ``repair`` can go on, which these fakes cannot run.
+
+        Removals that leave a single voter look like ``--force-new-cluster`` if their event could not record them.
+        """
+        is_alone = len(self.world.etcd.voters) == 1 < len(self.world.machines)
+        return is_alone and any(finding.kind == "split" for finding in checks.run_status(self.deployer))
+
+    def _follow_advice(self) -> None:
+        """Let the schedules run, and then make the updates that ``status`` advises until all promises hold."""
+        deployer = self.deployer
+        for _ in range(MAX_ADVISED_COMMANDS):
+            if not checks.find_broken_promises(deployer):
+                break
+            for schedule in (RunSchedule("renewal"), RunSchedule("health")):
+                schedule.strike(deployer)
+            self._run_automatic_update()
+            if checks.find_broken_promises(deployer):
+                self._run_update_or_fail(self._find_advised_changes())
+        assert not checks.find_broken_promises(deployer), "the advice does not end"
+
+    def _find_advised_changes(self) -> dict[str, str]:
+        """Return the parameters of the first update that ``status`` advises.
+
+        ``repair`` needs more of AWS than these fakes have, so only the histories run it. Here, a replacement of all
+        members stands in for it.
+        """
+        changes: dict[str, str] = {}
+        numbers: list[int] = []
+        for action in (action for finding in checks.run_status(self.deployer) for action in finding.actions):
+            match action:
+                case Replace(names, assignments):
+                    changes = dict(assignment.split("=", 1) for assignment in assignments)
+                    numbers = [*map(get_entry_number, names)]
+                    break
+                case Subcommand(("upgrade", version)):
+                    changes = {"EtcdVersion": version}
+                    break
+        return changes | build_replacement_parameters(self.world.stack(), self.world.stacks.stack, *numbers)
+
+    # --- Checks ---
+
+    def _check_stack_at_rest(self) -> None:
+        """Assert that each promise holds, or that the manual states an exception and ``status`` reports it."""
+        broken = checks.find_broken_promises(self.deployer)
+        if not self.world.etcd.down:  # The certificate of a member that is down is not checked.
+            self.exceptions = {stated for stated in self.exceptions if broken.keys() & {*stated.promises}}
+        if self.deployer.uncleaned_revisions:
+            self.exceptions.add(checks.FAILED_CLEANUP)
+        findings = checks.run_status(self.deployer) if broken else []
+        for promise, problems in broken.items():
+            assert any(promise in stated.promises for stated in self.exceptions), "; ".join(problems)
+            assert checks.is_reported(promise, findings), (
+                f"status does not say that {'; '.join(problems)}. It says: {findings}"
+            )
+
+    def _pause_before_change(self) -> None:
+        """Let the function pause between its last check and a change, and note what has happened meanwhile."""
+        awaited, history = self.deployer.awaited, self.world.etcd.history
+        history_length = len(history)
+        pass_checkpoint()
+        if self.deployer.awaited is not awaited:
+            self.exceptions.add(checks.CHANGE_IN_FLIGHT)
+        elif awaited and awaited is get_current_invocation() and awaited.event.response is None:
+            assert not any(line.startswith("defragment") for line in history[history_length:]), (
+                "a member was defragmented during a resize"
+            )

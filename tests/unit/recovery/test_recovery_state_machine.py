@@ -1,6 +1,6 @@
 """Test random sequences of outages, repairs, restores, interruptions, revocations and resizes.
 
-This extends the state machine of the resizes. The real command and the real functions run against a simulated stack.
+The real command and the real functions run against a simulated stack.
 After each sequence, a user follows the advice of ``etcd-resize status`` until the cluster is healthy. Throughout:
 
 - There are never two clusters. ``SimulatedStack.synchronize`` checks this after every change.
@@ -12,6 +12,7 @@ After each sequence, a user follows the advice of ``etcd-resize status`` until t
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -22,9 +23,8 @@ import pytest
 from cryptography import x509
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import initialize, invariant, rule, run_state_machine_as_test
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
-from etcd_resize.errors import Refused
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
@@ -34,9 +34,10 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
+from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.resize_state_machine import Killed, ResizeStateMachine
+from tests.support.fakes.crashes import Killed
 from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
@@ -45,7 +46,10 @@ from tests.support.fakes.simulated_recovery import (
     SimulatedStack,
     build_member_stack,
 )
+from tests.support.fakes.updates.instrumentation import watch_etcd_changes
+from tests.support.fakes.updates.schedules import run_schedule
 
+MAX_CLUSTER_SIZE = 5
 MAX_ADVISED_COMMANDS = 4
 FIREWALL_ADVICE = "let the functions reach the TCP ports"
 SEED, EXAMPLES = 1, 80
@@ -69,20 +73,14 @@ INTERRUPTIONS = RANDOMS.map(
 )
 
 
-class RecoveryStateMachine(ResizeStateMachine):
+class RecoveryStateMachine(RuleBasedStateMachine):
     """A stack with TLS, whose members lose their quorum or their data."""
-
-    world: SimulatedStack
-
-    # These rules bypass the simulated instances, or would take most of the time. The base class tests them.
-    fail_member = schedule_member_failure_during_resize = recover_member = lose_next_response = None  # type: ignore[assignment]
-    advance_clock = run_unattended_outage = schedule_health_check_during_resize = None  # type: ignore[assignment]
-    publish_newer_image = schedule_new_image_during_resize = schedule_function_crash = None  # type: ignore[assignment]
-    resize_and_cancel = resize_and_cancel_concurrently = schedule_defragmentation_during_resize = None  # type: ignore[assignment]
-    assert_learners_start_promptly = None  # type: ignore[assignment]
 
     def __init__(self) -> None:
         super().__init__()
+        self.world = SimulatedStack(settings={"Tls": "on"})
+        watch_etcd_changes(self.world)
+        self.client_numbers = itertools.count(1)
         self.acknowledged_writes: set[float] = set()
         self.accepted_loss_after = float("inf")
         """The user has confirmed that writes after this time may be lost."""
@@ -90,8 +88,9 @@ class RecoveryStateMachine(ResizeStateMachine):
         self.snapshots: list[str] = []
         self.transcript: list[str] = []
 
-    def create_world(self) -> SimulatedStack:
-        return SimulatedStack(settings={"Tls": "on"})
+    @property
+    def members(self) -> list[str]:
+        return self.world.member_entries
 
     @initialize(
         size=st.sampled_from((1, 2, 3, 3, 3, 5)),
@@ -99,28 +98,41 @@ class RecoveryStateMachine(ResizeStateMachine):
     )
     def set_initial_size(self, size: int, damaged_data_output: str = DAMAGED_DATA_OUTPUT) -> None:
         self.world.damaged_data_output = damaged_data_output
-        self.resize(size)
+        self.world.resize(size)
         self.write_around_a_snapshot(is_damaged=False)
 
-    def deploy(self, entries: list[str]) -> bool:
-        """Update the stack. As in CloudFormation, ``Settings`` can refuse the update before the members change."""
-        if entries == self.members:
-            return True
-        try:
-            if self.members:
-                self.world.send_settings_event(ClusterSize=str(len(entries)))
-        except Refused:
-            self.clean_up(self.members, entries)
-            return False
-        return super().deploy(entries)
+    # --- Updates ---
 
-    def clean_up(self, now: list[str], candidates: list[str]) -> None:
+    @rule(size=st.integers(1, MAX_CLUSTER_SIZE))
+    def resize(self, size: int) -> None:
+        if size != len(self.members):
+            self.deploy(size)
+
+    @rule(numbers=st.sets(st.integers(0, MAX_CLUSTER_SIZE - 1), min_size=1))
+    def replace(self, numbers: set[int]) -> None:
+        if replacements := {
+            f"Replace{number + 1}": "new" for number in numbers if number < len(self.members)
+        }:
+            self.deploy(len(self.members), **replacements)
+
+    def deploy(self, size: int, **parameters: str) -> None:
+        """Update the stack. A member stack that was deleted by hand is no longer missing once its member has left."""
+        world, old_entries = self.world, self.members
+        world.deploy(size, **parameters)
         replaced = {
-            build_member_stack(number) for number, entry in enumerate(self.members, 1) if entry not in now
+            build_member_stack(number)
+            for number, entry in enumerate(old_entries, 1)
+            if entry not in self.members
         }
-        super().clean_up(now, candidates)
-        self.world.member_entries = now
-        self.world.deleted_resources = [item for item in self.world.deleted_resources if item not in replaced]
+        world.deleted_resources = [item for item in world.deleted_resources if item not in replaced]
+
+    @rule()
+    def run_scheduled_defragmentation(self) -> None:
+        """Run the automatic defragmentation, with a version of etcd for which it is safe."""
+        etcd, versions = self.world.etcd, self.world.etcd.versions
+        etcd.versions = {member.id: "3.6.17" for member in etcd.members}
+        run_schedule(self.world, "upkeep", TEMPLATE_DEFAULTS | {"SnapshotRate": "off"})
+        etcd.versions = versions
 
     # --- Clients ---
 
@@ -138,7 +150,7 @@ class RecoveryStateMachine(ResizeStateMachine):
 
     @rule()
     def revoke_client(self) -> None:
-        name = f"client-{next(self.events)}"
+        name = f"client-{next(self.client_numbers)}"
         serial = invoke_action(self.world, "add", name).get("Serial")
         if serial and "Refused" not in invoke_action(self.world, "revoke", name):
             self.revoked_serials.append(int(serial, 16))
@@ -249,7 +261,6 @@ class RecoveryStateMachine(ResizeStateMachine):
         finally:
             self.world.before_side_effect = lambda: None
             self.transcript += [operations.output.getvalue(), error]
-        self.members = self.world.member_entries
         self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
         return error
 

@@ -1,34 +1,176 @@
-"""Test random sequences of resizes, replacements, member failures, crashes, lost responses and cancellations.
+"""Test random sequences of whole updates, with rollbacks, late events, schedules and outages.
 
-Hypothesis plays the roles of CloudFormation and Lambda, and chooses what fails, while the fake cluster enforces
-etcd's rules. No step may cost the quorum, and no instance of a voter may be terminated. An event that a newer event
-has superseded changes nothing more. Once all members are healthy again, a single deploy reaches the desired size.
+``make sequences`` runs the same machine with new seeds. docs/contributing/promises.md says what it checks.
 """
 
 from __future__ import annotations
 
-import pytest
-from hypothesis import HealthCheck, Phase, settings
-from hypothesis.stateful import run_state_machine_as_test
+from random import Random
+from typing import get_args
 
-from tests.support.fakes.resize_state_machine import (
-    ResizeStateMachine,
-)
+import pytest
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from etcd_resize.model.records import MEMBER_NUMBERS
+from playground.faults.histories.parameters import MAX_CHANGED_PARAMETERS
+from playground.host.tools import ROOT
+from tests.support.checkout.templates import TEMPLATE
+from tests.support.fakes.etcd import FakeGateway
+from tests.support.fakes.resize_state_machine import INITIAL_PARAMETERS, ResizeStateMachine, Step
+from tests.support.fakes.updates import checks, deployment, generation
+from tests.support.fakes.updates.__main__ import main
+from tests.support.fakes.updates.deployment import At
+from tests.support.fakes.updates.incidents import Cancel, DeliverAgain, DeliverLate, LoseResponse, RunSchedule
+from tests.support.fakes.updates.shrinking import shrink_failure
+
+SEQUENCES_PER_TEST = 25
+LATE_UPGRADE = {"EtcdVersion": "3.7.4", "Members": "green", "ProtectMachines": "false"}
+
+
+def create_machine(**parameters: str) -> ResizeStateMachine:
+    machine = ResizeStateMachine()
+    machine.create_stack({"EtcdVersion": "3.6.17", **parameters})
+    return machine
 
 
 @pytest.mark.ci
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("first_seed", range(0, 4 * SEQUENCES_PER_TEST, SEQUENCES_PER_TEST))
+def test_random_sequences(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + SEQUENCES_PER_TEST):
+        ResizeStateMachine().run_random_sequence(seed)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
 @pytest.mark.hypothesis
-def test_random_sequences() -> None:
-    run_state_machine_as_test(
-        ResizeStateMachine,
-        settings=settings(
-            stateful_step_count=10,
-            phases=(
-                Phase.explicit,
-                Phase.reuse,
-                Phase.generate,
-            ),  # not Phase.shrink, which would take minutes
-            suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
-        ),
+@settings(phases=(Phase.reuse, Phase.generate))  # A smaller seed does not give a smaller sequence.
+@given(seed=st.integers(min_value=4 * SEQUENCES_PER_TEST))
+def test_random_sequences_with_new_seeds(seed: int) -> None:
+    ResizeStateMachine().run_random_sequence(seed)
+
+
+# --- What the machine draws ---
+
+
+def test_each_parameter_of_the_template_is_either_drawn_or_excused() -> None:
+    current = INITIAL_PARAMETERS | {"ClusterSize": str(len(MEMBER_NUMBERS))}
+    updates = [generation.draw_changes(Random(seed), current) for seed in range(3000)]  # noqa: S311
+    drawn = {name for changes in updates for name in changes}
+    assert drawn == TEMPLATE["Parameters"].keys() - generation.EXCUSED.keys(), (
+        "add the parameter to playground/faults/histories/parameters.py"
     )
+    assert generation.EXCUSED.keys() <= TEMPLATE["Parameters"].keys()
+    assert {*map(len, updates)} == {*range(1, MAX_CHANGED_PARAMETERS + 1)}
+
+
+def test_schedules_and_late_events_are_drawn_for_each_phase() -> None:
+    drawn = [at for seed in range(3000) for at in generation.draw_incidents(Random(seed))]  # noqa: S311
+    for kind in (RunSchedule, DeliverLate):
+        assert {at.phase for at in drawn if isinstance(at.incident, kind)} == {*get_args(deployment.Phase)}
+
+
+@pytest.mark.parametrize("exception", checks.STATED_EXCEPTIONS, ids=lambda exception: exception.quote)
+def test_the_manual_states_each_exception(exception: checks.StatedException) -> None:
+    assert exception.quote in " ".join((ROOT / exception.page).read_text().split())
+
+
+# --- The steps have their effects ---
+
+
+def test_late_rollback_of_an_upgrade_is_a_stated_exception_that_the_advice_ends() -> None:
+    machine = create_machine()
+    assert machine.update_stack(LATE_UPGRADE, [At("Cluster", LoseResponse())])
+    assert machine.exceptions == {checks.LATE_ROLLBACK_OF_UPGRADE}
+    machine.recover_and_resize()
+    assert machine.deployer.revision.parameters["EtcdVersion"] == "3.7.4"
+
+
+def test_dead_member_is_replaced_automatically() -> None:
+    machine = create_machine(HealAfterMinutes="5")
+    dead = machine.world.etcd.voters[2]
+    machine.run_unattended_outage([2], [], 7)
+    assert dead not in machine.world.etcd.members
+    assert machine.world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_all_members_are_replaced_for_a_newer_image() -> None:
+    machine = create_machine(RefreshDays="1")
+    old_entries = {*machine.world.member_entries}
+    machine.publish_newer_image()
+    assert old_entries.isdisjoint(machine.world.member_entries)
+
+
+def test_upkeep_defragments_the_members() -> None:
+    machine = create_machine()
+    machine.cause_incident(RunSchedule("upkeep"))
+    assert "defragment etcd-2" in machine.world.etcd.history
+
+
+# --- The smallest cases of faults that the machine has found ---
+
+
+def test_repeated_settings_of_a_cancelled_shrink_do_not_let_its_late_event_remove_a_member() -> None:
+    machine = create_machine(ClusterSize="2")
+    incidents = [
+        At("Cluster", Cancel()),
+        At("rollback", DeliverAgain(age=1)),
+        At("Watch rollback", DeliverLate()),
+    ]
+    machine.update_stack({"ClusterSize": "1"}, incidents)
+    assert machine.world.list_member_names() == ["etcd-1", "etcd-2"]
+
+
+# --- The checks can fail ---
+
+
+def test_terminated_voter_fails_and_is_reduced_to_its_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_resize.resources.cluster.protect_stranded_members", lambda *_: None)
+    machine = create_machine(ClusterSize="1", Tls="off")
+    machine.cause_incident(RunSchedule("health"))
+    with pytest.raises(AssertionError, match="the instance of a voter was terminated") as failure:
+        machine.update_stack(LATE_UPGRADE, [At("start", RunSchedule("renewal")), At("Watch", Cancel())])
+    (transcript,) = shrink_failure(machine.steps, failure.value).__notes__
+    steps = [line for line in transcript.splitlines() if line.startswith("machine.")]
+    assert steps[1:] == [str(Step("update_stack", (LATE_UPGRADE, [At("Watch", Cancel())])))]
+
+
+def test_late_shrink_that_is_applied_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_resize.engine.late_events._find_evidence_of_lateness", lambda *_: None)
+    with pytest.raises(AssertionError, match=r"etcd-3@\S+ does not vote"):
+        create_machine().update_stack(
+            {"ClusterSize": "1"}, [At("Cluster", Cancel()), At("Watch rollback", DeliverLate())]
+        )
+
+
+def test_removal_that_costs_the_quorum_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = create_machine()
+    monkeypatch.setattr(FakeGateway, "remove", lambda *_: [machine.world.kill(number) for number in (1, 2)])
+    with pytest.raises(AssertionError, match="AssertionError in make_checked_change"):
+        machine.update_stack({"ClusterSize": "2"})
+
+
+def test_certificate_without_the_names_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "etcd_resize.resources.cluster_features.add_dns_names_to_certificates", lambda _: True
+    )
+    with pytest.raises(AssertionError, match=r"has a certificate for .* and not for renamed\.internal"):
+        create_machine().update_stack({"Domain": "renamed.internal"})
+
+
+def test_exception_that_status_does_not_report_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checks, "diagnose_problems", lambda _: [])
+    with pytest.raises(AssertionError, match="status does not say that etcd-1@"):
+        create_machine(ClusterSize="1").update_stack(LATE_UPGRADE, [At("Watch", Cancel())])
+
+
+def test_command_counts_its_cases_and_names_the_seed_of_a_failure(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(ResizeStateMachine, "totals", type(ResizeStateMachine.totals)())
+    monkeypatch.setattr(checks, "find_broken_promises", lambda _: {"members": ["a member is missing"]})
+    assert main(["--seeds", "7", "8", "--stop"]) == 1
+    output = capsys.readouterr().out
+    assert "make sequences OPTIONS='--seeds 7'" in output
+    assert ": 1 sequences. Failures: 1." in output
