@@ -19,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Missing
+from etcd_resize.model.records import LockRecord
 from etcd_resize.planning.dns import build_dns_records
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud import resource_inventory
@@ -28,7 +29,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion import last_snapshot, procedure, unsaved_data
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import delete as delete_command
-from tests.support.fakes.deletable_account import NAMES, STATE, DeletableAccount, FakeInstance
+from tests.support.fakes.deletable_account import HEALTHY_REPORT, NAMES, STATE, DeletableAccount, FakeInstance
 
 OWN_RECORDS = build_dns_records(NAMES, tls=True)
 
@@ -262,6 +263,12 @@ UNSAVED_WRITES: dict[str, Callable[[DeletableAccount], object]] = {
     "the member hangs in its stop": partial(stop_member, state="stopping"),
     "the member was stopped after the snapshot": partial(stop_member, seconds_before_snapshot=-3600),
     "the member was still stopping during the snapshot": partial(stop_member, seconds_before_snapshot=5),
+    "the time of the stop is unknown": lambda account: setattr(account.instances["i-1"], "stopped_at", None),
+    "the time of the deletion is unknown": partial(change_state, lock=LockRecord()),
+    "the members have not left a joined cluster": lambda account: (
+        account.parameters.update(ExistingEndpoints="https://10.9.0.1:2379"),
+        change_state(account, deleting=False),
+    ),
     "the snapshot is deleted": lambda account: setattr(account, "snapshots", []),
     "the snapshot is an hourly one": lambda account: setattr(
         account, "snapshots", [name.removeprefix("last-") for name in account.snapshots or ()]
@@ -308,12 +315,15 @@ def test_instance_that_starts_during_the_confirmation_is_not_deleted() -> None:
     assert account.deletion_modes == []
 
 
-def test_command_that_follows_a_running_deletion_does_not_trust_its_earlier_snapshot() -> None:
+def test_command_that_follows_a_running_deletion_does_not_trust_its_earlier_snapshot(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     account = fail_first_deletion()
     account.status = "DELETE_IN_PROGRESS"
     with pytest.raises(CommandError, match=r"^the deletion has stopped"):
         account.run_delete()
     assert account.list_remaining_instances() == ["i-1"]
+    assert "takes no further snapshot" in capsys.readouterr().out
 
 
 def test_outdated_status_does_not_hide_that_the_functions_are_gone() -> None:
@@ -322,7 +332,9 @@ def test_outdated_status_does_not_hide_that_the_functions_are_gone() -> None:
     assert "the health function does not exist" in assert_nothing_is_deleted(account)
 
 
-@pytest.mark.parametrize("obstacle", ["", "accepted before", "no quorum", "no proxy"])
+@pytest.mark.parametrize(
+    "obstacle", ["", "accepted before", "no quorum", "no proxy", "recovery", "foreign voter"]
+)
 def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot(obstacle: str) -> None:
     account = DeletableAccount(status="DELETE_FAILED", resources=("Cluster", "Provider", "Watch"))
     account.resources += () if obstacle == "no proxy" else ("Inside",)
@@ -330,6 +342,21 @@ def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot
         account.accept_deletion()
     if obstacle == "no quorum":
         account.report = {"state": "unavailable", "members": []}
+    if obstacle == "recovery":
+        account.report = {**HEALTHY_REPORT, "recovering": True}
+    if obstacle == "foreign voter":
+        voters = [
+            {
+                "id": name,
+                "name": name,
+                "endpoint": f"http://{address}:2379",
+                "healthy": True,
+                "learner": False,
+            }
+            for name, address in ((NAMES.name, NAMES.address), ("more-1", "10.9.0.1"))
+        ]
+        managed = [{"name": NAMES.name, "address": NAMES.address, "instance": "i-1"}]
+        account.report = {**HEALTHY_REPORT, "members": voters, "managed": managed}
     account.handle_delete = account.accept_deletion
     if obstacle:
         assert_nothing_is_deleted(account)
@@ -341,6 +368,43 @@ def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot
 def test_deletion_is_not_repeated_if_the_cluster_remains_without_its_functions() -> None:
     account = DeletableAccount(status="DELETE_FAILED", resources=("Cluster",), instances={})
     assert assert_nothing_is_deleted(account).endswith("run etcd-resize delete --without-snapshot")
+
+
+def test_only_a_forced_deletion_abandons_resources() -> None:
+    account = DeletableAccount(
+        instances={}, records=build_dns_records(replace(NAMES, name="other-1"), tls=True)
+    )
+    with pytest.raises(CommandError, match="the deletion has failed"):
+        account.run_delete()
+    assert account.deletion_modes == ["STANDARD"]
+
+
+def test_forced_deletion_respects_the_termination_protection_of_the_stack() -> None:
+    account = DeletableAccount(status="DELETE_FAILED", has_termination_protection=True)
+    with pytest.raises(CommandError, match="has termination protection"):
+        account.run_delete("--without-snapshot")
+    assert account.instances["i-1"].is_protected
+
+
+def test_stack_without_its_provider_function_is_not_deleted() -> None:
+    provider = resource_inventory.StackResource("", "Provider", resource_inventory.FUNCTION_TYPE)
+    assert "has deleted the function Provider" in assert_nothing_is_deleted(
+        DeletableAccount(missing=(provider,))
+    )
+
+
+def test_stopped_cluster_is_not_deleted() -> None:
+    account = DeletableAccount(report={"state": "unavailable", "members": []})
+    stop_member(account)
+    assert "stopped instances may have the newest data" in assert_nothing_is_deleted(account)
+
+
+def test_records_stay_until_the_instance_is_terminated() -> None:
+    """In a zone that has failed, an instance can keep running while EC2 shuts it down."""
+    account = DeletableAccount(status="DELETE_FAILED", records=[*OWN_RECORDS])
+    account.instances["i-1"].state = "shutting-down"
+    account.run_delete("--without-snapshot")
+    assert account.records == OWN_RECORDS
 
 
 def test_failed_trial_snapshot_deletes_nothing() -> None:

@@ -56,16 +56,19 @@ class FakeInstance:
     name: str = NAMES.name
     stack_id: str = MEMBER_STACK_ID
     state: str = "running"
-    stopped_at: float = 0.0
+    stopped_at: float | None = None
     is_protected: bool = True
 
     def describe(self, instance_id: str) -> dict[str, Any]:
         """Return the instance in the format of DescribeInstances."""
+        time = (
+            "" if self.stopped_at is None else f" ({datetime.fromtimestamp(self.stopped_at, UTC):%F %T} GMT)"
+        )
         return {
             "InstanceId": instance_id,
             "PrivateIpAddress": self.address,
             "State": {"Name": self.state},
-            "StateTransitionReason": f"User initiated ({datetime.fromtimestamp(self.stopped_at, UTC):%F %T} GMT)",
+            "StateTransitionReason": f"User initiated{time}",
             "LaunchTime": datetime.fromtimestamp(0, UTC),
             "Tags": format_tags({"Name": self.name, STACK_ID_TAG: self.stack_id}),
         }
@@ -85,8 +88,11 @@ class DeletableAccount:
     report: dict[str, Any] | None = field(default_factory=HEALTHY_REPORT.copy)
     """The health report, or None if the health function does not exist."""
     trial_error: str = ""
+    has_termination_protection: bool = False
     resources: tuple[str, ...] = ()
     """The logical IDs of the resources that the stack still has."""
+    missing: tuple[StackResource, ...] = ()
+    """The resources that were deleted outside CloudFormation."""
     instances: dict[str, FakeInstance] = field(default_factory=lambda: {"i-1": FakeInstance()})
     snapshots: list[str] | None = field(default_factory=list)
     """The names of the snapshots, or None if the bucket is deleted."""
@@ -122,8 +128,21 @@ class DeletableAccount:
                 raise CommandError("there is no function", "stack")
             return parse_report(self.report)
 
-        stack = Stack("etcd", STACK_ID, self.status, self.parameters, OUTPUTS)
-        inventory = Inventory(tuple(StackResource(STACK_ID, name, "") for name in self.resources))
+        def send_snapshot_request(*_: object) -> None:
+            if self.trial_error:
+                raise CommandError(self.trial_error)
+
+        stack = Stack(
+            "etcd",
+            STACK_ID,
+            self.status,
+            self.parameters,
+            OUTPUTS,
+            has_termination_protection=self.has_termination_protection,
+        )
+        inventory = Inventory(
+            tuple(StackResource(STACK_ID, name, "") for name in self.resources), self.missing
+        )
         watcher = SimpleNamespace(wait_for_completion=lambda: self.status)
         nested_watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
         with pytest.MonkeyPatch.context() as patch:
@@ -135,7 +154,7 @@ class DeletableAccount:
             patch.setattr(replacement, "read_state", read_state)
             patch.setattr(resource_inventory, "take_inventory", lambda *_: inventory)
             patch.setattr(last_snapshot, "fetch_health_report", fetch_health_report)
-            patch.setattr(last_snapshot, "take_trial_snapshot", lambda *_: self.trial_error)
+            patch.setattr(last_snapshot, "send_request", send_snapshot_request)
             patch.setattr(service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
             patch.setattr(failure_report, "explain_last_failure", lambda *_: "the deletion has failed")
             delete_command.run(cast("Account", self), "etcd", build_parser().parse_args(["delete", *options]))
@@ -170,7 +189,10 @@ class DeletableAccount:
 
     def list_stacks(self, **_: object) -> dict[str, Any]:
         summary = {"StackId": MEMBER_STACK_ID, "CreationTime": datetime.fromtimestamp(0, UTC)}
-        return {"StackSummaries": [summary] if self.list_remaining_instances() else []}
+        has_failed = any(
+            self.instances[key].state != "shutting-down" for key in self.list_remaining_instances()
+        )
+        return {"StackSummaries": [summary] if has_failed else []}
 
     def list_stack_resources(self, **_: object) -> dict[str, Any]:
         zone = {"ResourceType": "AWS::Route53::HostedZone", "PhysicalResourceId": "Z1"}

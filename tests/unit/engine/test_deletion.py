@@ -11,6 +11,7 @@ import pytest
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.instances import Ec2Status
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_instance
@@ -51,6 +52,10 @@ def lose_proxy_after_first_view(_: NamedStack, monkeypatch: pytest.MonkeyPatch) 
 
 OBSTACLES: dict[str, Callable[[NamedStack, pytest.MonkeyPatch], object]] = {
     "stopped instances": stop_instances,
+    "stopping instances": lambda world, patch: (
+        stop_instances(world),
+        patch.setattr(world.instances, "get_state_and_scheduled_stop", lambda _: Ec2Status("stopping")),
+    ),
     "no settings": lambda world, _: world.bucket.kept_settings.clear(),
     "unfinished recovery": lambda world, _: change_state(
         world, recovery=replace(world.stack().state.recovery, unfinished=True)
