@@ -160,7 +160,7 @@ def test_restore_does_not_start_if_the_data_of_the_stopped_member_is_gone(tmp_pa
     instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
     shutil.rmtree(tmp_path / "data/member")
     instance.run("./agent.sh", order=RESTORE_COMMAND)
-    assert not (tmp_path / "data/member").exists()
+    assert "there is no data" in (tmp_path / "run/restore-message").read_text()
 
 
 def test_join_keeps_the_current_data_rather_than_that_of_an_earlier_membership(tmp_path: Path) -> None:
