@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import REVIEW_STATUS
+from etcd_resize_cli.cloud.stacks import REVIEW_STATUS, find_stack
 from playground.client.account import PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event
@@ -96,6 +96,14 @@ class TrialAccount(Account, StackReader):
                 self._echo(f"  {stack.split('/')[-2] if '/' in stack else stack} is in {status}")
             time.sleep(POLL_INTERVAL_SECONDS)
         return status
+
+    def get_stack_status(self, stack: str) -> str:
+        """Return the status of a stack, or an empty string without a stack. The answer is not an outdated one."""
+        return current.status if (current := find_stack(self, stack)) else ""
+
+    def get_outputs(self, stack: str) -> dict[str, str]:
+        """Return the outputs of a stack, keyed by name. The answer is not an outdated one."""
+        return dict(current.outputs) if (current := find_stack(self, stack)) else {}
 
     def collect_events(self, *stacks: str) -> list[Event]:
         """Return the events of these stacks and of all stacks that were ever nested in them, oldest first."""

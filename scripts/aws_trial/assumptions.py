@@ -14,10 +14,11 @@ from typing import TypeAlias
 
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
 from etcd_resize.planning.dns import PROPAGATION_SECONDS
-from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
+from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE, MAX_DESCRIPTION_AGE_SECONDS
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import MAX_MEMBERS, MIN_CONCURRENCY
 from scripts.aws_trial.client import NOECHO_VALUE
+from scripts.aws_trial.descriptions import EXPECTED_OUTCOMES, DescriptionRecord
 from scripts.aws_trial.probes import ACCEPTED, PARAMETER_VALUE
 
 CLUSTER_STACK_NAME = "etcd-trial"
@@ -52,6 +53,7 @@ class Probe(StrEnum):
     OTHER_VPC = "the association of another VPC"
     QUOTA = "the probes of the vCPU quota"
     SECRETS = "the probes of Secrets Manager"
+    DESCRIPTIONS = "the probe of DescribeStacks"
     PROBE_STACK = "the probes of Lambda and SSM"
     REPEATED_SUBNET = "the probe of a repeated subnet"
     UNLISTED_INSTANCE = "the deletion of an instance that EC2 no longer lists"
@@ -122,6 +124,8 @@ class TrialObservations:
     """Whether CreateSecret's token became the VersionId, and the response to another value with that token."""
     scheduled_secret: tuple[str, str] | None = None
     """The responses to reading and to creating a secret that is scheduled for deletion."""
+    descriptions: DescriptionRecord | None = None
+    """How DescribeStacks has answered during updates, a failed rollback and its continuation."""
     resolved_value: str | None = None
     """The ResolvedValue that DescribeStacks showed after the SSM parameter was deleted."""
     invalid_parameters: tuple[bool, bool] | None = None
@@ -202,6 +206,32 @@ def _check_commands_succeed(facts: TrialObservations) -> CheckResult | None:
     if failures or {name for name, _ in facts.commands} >= {*USER_COMMANDS}:
         return _check_list_is_empty(failures, ", ".join(dict(facts.commands)))
     return None
+
+
+def _check_settled_stack_has_outputs(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    hidden, shown = facts.descriptions.statuses_without_outputs, facts.descriptions.statuses_with_outputs
+    return (
+        not any(status.endswith("_COMPLETE") for status in hidden),
+        f"no outputs in {', '.join(sorted(hidden)) or 'no status'}; outputs in {', '.join(sorted(shown - hidden))}",
+    )
+
+
+def _check_descriptions_become_current(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    ages = facts.descriptions.ages
+    return (
+        max(ages) < MAX_DESCRIPTION_AGE_SECONDS,
+        f"{sum(map(bool, ages))} of {len(ages)} answers were outdated, by up to {max(ages):.0f} s",
+    )
+
+
+def _check_events_show_outcomes(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    return facts.descriptions.outcomes == [*EXPECTED_OUTCOMES], ", ".join(facts.descriptions.outcomes)
 
 
 def _check_restore_returns_to_snapshot(facts: TrialObservations) -> CheckResult | None:
@@ -729,6 +759,9 @@ ASSUMPTIONS: Assumptions = {
         _check_secret_request_token_not_reusable
     ),
     "Secrets Manager says so when a secret is scheduled for deletion": _check_errors_mention_scheduled_secret_deletion,
+    "DescribeStacks omits the outputs only during an operation, or after a failure": _check_settled_stack_has_outputs,
+    f"No answer of DescribeStacks is {MAX_DESCRIPTION_AGE_SECONDS:.0f} seconds old": _check_descriptions_become_current,
+    "The events show the start and the end of an update, and of a continued rollback": _check_events_show_outcomes,
     "DescribeStacks still shows the `ResolvedValue` of a deleted SSM parameter": (
         _check_deleted_ssm_parameter_keeps_resolved_value
     ),
@@ -804,6 +837,11 @@ CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckRe
         _check_empty_secret_unreadable_but_writable,
         _check_secret_request_token_not_reusable,
         _check_errors_mention_scheduled_secret_deletion,
+    ],
+    Probe.DESCRIPTIONS: [
+        _check_settled_stack_has_outputs,
+        _check_descriptions_become_current,
+        _check_events_show_outcomes,
     ],
     Probe.PROBE_STACK: [
         _check_boundary_limits_presigned_uploads,

@@ -35,10 +35,11 @@ from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_s
 from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, Demand, read_vcpu_quota_usage
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 from etcd_resize_cli.diagnosis.members import ADDRESS_FILTER
+from etcd_resize_cli.errors import CommandError
 from playground.client.account import PlaygroundError
 from playground.host import tools
 from playground.host.threads import StoppableThread
-from scripts.aws_trial import capacity, probes
+from scripts.aws_trial import capacity, descriptions, probes
 from scripts.aws_trial.account import POLL_INTERVAL_SECONDS, PROGRESS_INTERVAL_SECONDS, TrialAccount
 from scripts.aws_trial.assumptions import (
     CLUSTER_STACK_NAME,
@@ -50,6 +51,7 @@ from scripts.aws_trial.assumptions import (
 )
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
+    DESCRIPTIONS_STACK_NAME,
     EXPIRY_STACK_NAME,
     INSTANCE_STACK_NAME,
     NETWORK_STACK_NAME,
@@ -244,7 +246,7 @@ class Trial:
     def _run_probes(self) -> None:
         """Test the behaviours of AWS that need no cluster, and record the responses in ``facts``.
 
-        This creates an SSM parameter, temporary secrets and the stack of probes.yaml.
+        This creates an SSM parameter, temporary secrets and the stacks of descriptions.yaml and probes.yaml.
         """
         lambda_, ssm, facts, bucket = (
             self.account.client("lambda"),
@@ -261,6 +263,11 @@ class Trial:
             facts.empty_secret = probes.probe_secret_without_value(secrets, f"{prefix}-empty")
             facts.reused_secret_token = probes.probe_secret_request_token_reuse(secrets, f"{prefix}-token")
             facts.scheduled_secret = probes.probe_secret_scheduled_for_deletion(secrets, f"{prefix}-deleted")
+        with self._skip_if_forbidden(Probe.DESCRIPTIONS):
+            self.account.create_stack(
+                DESCRIPTIONS_STACK_NAME, TRIAL_DIR / "descriptions.yaml", {"Value": "first"}
+            )
+            facts.descriptions = descriptions.probe_descriptions(self.account, DESCRIPTIONS_STACK_NAME)
         with self._skip_if_forbidden(Probe.PROBE_STACK):
             self._resources.create_parameter(probes.PARAMETER_VALUE)
             self.account.create_stack(
@@ -342,7 +349,7 @@ class Trial:
         """
         try:
             yield
-        except (BotoCoreError, ClientError, PlaygroundError) as error:
+        except (BotoCoreError, ClientError, CommandError, PlaygroundError) as error:
             if probes.is_forbidden(error):
                 self._record_skip(probe, str(error))
             else:

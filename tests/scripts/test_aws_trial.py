@@ -34,6 +34,7 @@ from scripts.aws_trial.assumptions import (
     render_report,
     select_playground_assumptions,
 )
+from scripts.aws_trial.descriptions import DescriptionRecord, probe_descriptions
 from scripts.aws_trial.probes import PARAMETER_VALUE
 from scripts.aws_trial.resources import TrialResources
 from scripts.aws_trial.trial import TRIAL_DIR, Trial
@@ -204,6 +205,26 @@ def test_report_names_the_assumption_that_does_not_hold(
     assert len(assumptions) == 1, text
     assert assumptions[0].startswith("| The data are on an encrypted volume of 20 GiB | **no** |")
     assert "not encrypted" in assumptions[0]
+
+
+@pytest.mark.long
+@pytest.mark.stack
+@pytest.mark.timeout(300)
+def test_trial_records_outdated_descriptions_and_missing_outputs(
+    account: TrialAccount, tmp_path: Path
+) -> None:
+    (tmp_path / "playground/control/eventual-consistency").write_text("5 always", encoding="utf-8")
+    account.create_stack("described", TRIAL_DIR / "descriptions.yaml", {"Value": "first"})
+    record = probe_descriptions(account, "described")
+    assert {"UPDATE_IN_PROGRESS", "UPDATE_ROLLBACK_FAILED"} <= record.statuses_without_outputs
+    assert "UPDATE_COMPLETE" in record.statuses_with_outputs
+    assert 2 < max(record.ages) < 6
+    assert render_report(TrialObservations(descriptions=record), "AWS", ASSUMPTIONS).count("| yes |") == 3
+    deviating = DescriptionRecord(["UPDATE_COMPLETE"], set(), {"UPDATE_ROLLBACK_COMPLETE"}, [60.0])
+    assert (
+        render_report(TrialObservations(descriptions=deviating), "AWS", ASSUMPTIONS).count("| **no** |") == 3
+    )
+    assert account.delete_stack("described") == "DELETE_COMPLETE"
 
 
 def test_playground_without_dns_omits_only_the_assumption_about_names() -> None:

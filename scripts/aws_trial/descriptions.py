@@ -1,0 +1,84 @@
+"""Record when DescribeStacks omits a stack's outputs, and how outdated its answers are.
+
+The stack is that of ``descriptions.yaml``.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import StackEvent, is_description_outdated, is_stack_event
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import get_stack
+from playground.host.threads import StoppableThread
+
+EXPECTED_OUTCOMES = ("UPDATE_COMPLETE", "UPDATE_ROLLBACK_FAILED", "UPDATE_ROLLBACK_COMPLETE")
+SAMPLE_INTERVAL_SECONDS = 0.5
+
+
+@dataclass(frozen=True)
+class DescriptionRecord:
+    """What the probe has seen."""
+
+    outcomes: list[str]
+    """The status in which each operation has ended, according to its events."""
+    statuses_with_outputs: set[str]
+    statuses_without_outputs: set[str]
+    ages: list[float]
+    """For each answer, how many seconds earlier the stack had left the described state, or 0 if it was current."""
+
+
+def probe_descriptions(account: Account, stack: str) -> DescriptionRecord:
+    """Describe the stack continuously during an update, an update whose rollback fails, and its continuation."""
+    client, samples = account.client("cloudformation"), list[tuple[float, Mapping[str, Any]]]()
+
+    def take_sample() -> None:
+        samples.append((time.time(), client.describe_stacks(StackName=stack)["Stacks"][0]))
+
+    def take_samples() -> None:
+        while not sampler.wait_for_stop(SAMPLE_INTERVAL_SECONDS):
+            take_sample()
+
+    def update(value: str) -> None:
+        parameters = [{"ParameterKey": "Value", "ParameterValue": value}]
+        client.update_stack(
+            StackName=stack, UsePreviousTemplate=True, Capabilities=["CAPABILITY_IAM"], Parameters=parameters
+        )
+
+    continue_rollback = partial(client.continue_update_rollback, StackName=stack, ResourcesToSkip=["Slow"])
+    sampler, outcomes = StoppableThread(take_samples, "descriptions"), []
+    sampler.start()
+    try:
+        for start in (partial(update, "second"), partial(update, "fail"), continue_rollback):
+            watcher = StackWatcher(account, get_stack(account, stack))
+            start()
+            outcomes.append(watcher.wait_for_completion())
+            take_sample()
+    finally:
+        sampler.stop()
+    events = [*filter(is_stack_event, iter_stack_events(client, stack))]
+    return DescriptionRecord(
+        outcomes,
+        {description["StackStatus"] for _, description in samples if description.get("Outputs")},
+        {description["StackStatus"] for _, description in samples if not description.get("Outputs")},
+        [compute_age(description, at, events) for at, description in samples],
+    )
+
+
+def compute_age(description: Mapping[str, Any], at: float, events: Sequence[StackEvent]) -> float:
+    """Return how long before the time ``at`` a description had become outdated. ``events`` are newest first."""
+    status, updated_at = description["StackStatus"], description.get("LastUpdatedTime")
+    superseded_at = at
+    for index, event in enumerate(events):
+        if event["ResourceStatus"] == status and not is_description_outdated(
+            status, updated_at, events[index:]
+        ):
+            break
+        superseded_at = event["Timestamp"].timestamp()
+    return max(0.0, at - superseded_at)
