@@ -262,8 +262,7 @@ class StackChanger:
             ),
             **request,
         )
-        pending_stack = stack or find_stack(self.account, change_set["StackId"])
-        assert pending_stack  # noqa: S101 - its change set was just made
+        pending_stack = stack or Stack(self.name, change_set["StackId"], REVIEW_STATUS, {}, {})
         try:
             with self.console.status(f"{self.name}: CloudFormation compares the change with the stack"):
                 client.get_waiter("change_set_create_complete").wait(
