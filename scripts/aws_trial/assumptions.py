@@ -13,7 +13,7 @@ from itertools import combinations
 from typing import TypeAlias
 
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
-from etcd_resize.planning.dns import PROPAGATION_SECONDS
+from etcd_resize.planning.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE, MAX_DESCRIPTION_AGE_SECONDS
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import MAX_MEMBERS, MIN_CONCURRENCY
@@ -193,6 +193,8 @@ class TrialObservations:
     stack's endpoints were IP addresses."""
     dns_rewrite: tuple[int, float | None] | None = None
     """The number of DNS records of the last member, and the seconds until writing them again was in sync."""
+    soa_ttls: list[int] | None = None
+    """The TTL of each SOA record in the cluster's domain. The stack's own zone has one such record."""
     leftover_resources: list[str] | None = None
     """The resources that still existed after the trial had deleted everything."""
 
@@ -651,6 +653,12 @@ def _check_dns_change_propagates_in_time(facts: TrialObservations) -> CheckResul
     return held, f"one member has {count} records, and {duration}"
 
 
+def _check_negative_ttl_is_lowered(facts: TrialObservations) -> CheckResult | None:
+    if facts.soa_ttls is None:
+        return None
+    return facts.soa_ttls == [NEGATIVE_TTL_SECONDS], f"the TTLs are {facts.soa_ttls}"
+
+
 def _check_dns_names_still_work(facts: TrialObservations) -> CheckResult | None:
     if facts.keys_found_by_name is None:
         return None
@@ -738,6 +746,7 @@ ASSUMPTIONS: Assumptions = {
     "Route 53 lists a domain's records together, and syncs an unchanged record within a minute": (
         _check_dns_change_propagates_in_time
     ),
+    "Route 53 accepts a lower TTL for the SOA record of a new private zone": _check_negative_ttl_is_lowered,
     "An output shows the real value from a response with `NoEcho`": _check_output_shows_noecho_value,
     "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
     "In a replacement, the old instance is deleted before its network interface": (
@@ -862,6 +871,7 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
     "Whether the VPC's resolver drops a withdrawn address within its TTL after INSYNC: resolve it during a shrink.",
+    "Whether the VPC's resolver forgets a missing name within the SOA record's TTL: resolve one during a growth.",
     "Whether IAM denies the role for a prefix what its policies deny: restore a foreign snapshot with sam.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",

@@ -26,7 +26,7 @@ from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.aws.apis import LambdaFunction
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Instances
-from etcd_resize.aws.queries import get_bucket_region
+from etcd_resize.aws.queries import get_bucket_region, list_domain_records
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize_cli.cloud import networks, resource_inventory
@@ -224,9 +224,10 @@ class Trial:
             self._invoke_client(seconds=0, endpoints=initial_names)["count"] if initial_names else 0
         )
         outputs = self.account.get_outputs(CLUSTER_STACK_NAME)
-        self.facts.dns_rewrite = probes.probe_dns_rewrite(
-            self.account.client("route53"), outputs["HostedZoneId"], outputs["Domain"]
-        )
+        route53, zone, domain = self.account.client("route53"), outputs["HostedZoneId"], outputs["Domain"]
+        self.facts.dns_rewrite = probes.probe_dns_rewrite(route53, zone, domain)
+        records = list_domain_records(route53, zone, domain)
+        self.facts.soa_ttls = [record["TTL"] for record in records if record["Type"] == "SOA"]
 
     def _take_and_restore_snapshot(self) -> None:
         """Take, copy and check a snapshot. Then write more keys, and discard them by restoring the snapshot."""
