@@ -113,7 +113,9 @@ def _judge_cluster_event(
         return _judge_event_during_rollback(properties, stored, state)
     if _is_superseded_by_next_update(properties, stored, state):
         return Overtaken("this event has arrived after that of the next update")
-    return _find_terminated_new_instance(services, properties, state)
+    return _find_conflicting_certificate_settings(properties, stored) or _find_terminated_new_instance(
+        services, properties, state
+    )
 
 
 def _judge_event_during_rollback(
@@ -150,6 +152,22 @@ def _is_superseded_by_next_update(
         and has_changed
         and properties.digest == hash_properties(stored.previous_properties)
     )
+
+
+def _find_conflicting_certificate_settings(
+    properties: ClusterProperties, stored: StoredSettings
+) -> Refused | None:
+    """Return an error if the event has the previous settings, and the stored ones would change the certificates.
+
+    Either this event is late, or a late event of the settings has overwritten those of its update. The members would
+    get certificates that their clients reject. A rollback stores the right settings again.
+    """
+    previous, current = dict(stored.previous_properties), dict(stored.properties)
+    names = [name for name in ("Domain", "TlsAuthorities") if previous.get(name) != current.get(name)]
+    if names and properties.digest == hash_properties(stored.previous_properties):
+        text = f"the event of another update has changed the stored {' and '.join(names)}"
+        return Refused(text, "deploy again")
+    return None
 
 
 def _find_terminated_new_instance(

@@ -224,7 +224,14 @@ class ResizeStateMachine:
         world, deployer = self.world, self.deployer
         had_failed_member, had_stopped_instance = bool(world.etcd.down), bool(world.instances.stopped)
         world.longest_unstarted = 0.0
+        old = deployer.revision
         reason = deployer.update_stack(changes, incidents)
+        new = deployer.revision
+        if new.zone_id == generation.UNUSED_ZONE_ID and not deployer.struck:
+            assert new.domain != old.domain or new.zone_id == old.zone_id, "the names have left the VPC"
+            assert new.cluster == old.cluster or new.cluster_attributes["Warnings"] != "none", (
+                "no warning says that the names do not resolve"
+            )
         self.totals.update(updates=1, rollbacks=bool(reason), incidents=len(deployer.struck))
         struck = [at.incident for at in deployer.struck]
         has_fault = had_failed_member or any(isinstance(fault, FailMember | Outage) for fault in struck)
@@ -323,9 +330,9 @@ class ResizeStateMachine:
     def _pause_before_change(self) -> None:
         """Let the function pause between its last check and a change, and note what has happened meanwhile."""
         awaited, history = self.deployer.awaited, self.world.etcd.history
-        history_length = len(history)
+        history_length, event_count = len(history), len(self.deployer.past_events)
         pass_checkpoint()
-        if self.deployer.awaited is not awaited:
+        if len(self.deployer.past_events) > event_count:  # CloudFormation has moved on.
             self.exceptions.add(checks.CHANGE_IN_FLIGHT)
         elif awaited and awaited is get_current_invocation() and awaited.event.response is None:
             assert not any(line.startswith("defragment") for line in history[history_length:]), (

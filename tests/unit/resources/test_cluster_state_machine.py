@@ -122,6 +122,17 @@ def test_repeated_settings_of_a_cancelled_shrink_do_not_let_its_late_event_remov
     assert machine.world.list_member_names() == ["etcd-1", "etcd-2"]
 
 
+@pytest.mark.parametrize("cancelled", [{"Domain": "renamed.internal"}, {"TlsAuthorities": "1,2"}], ids=str)
+def test_late_settings_of_a_cancelled_update_do_not_change_the_certificates(
+    cancelled: dict[str, str],
+) -> None:
+    machine = create_machine(ClusterSize="1")
+    machine.update_stack(cancelled, [At("Settings", Cancel())])
+    reason = machine.update_stack({"ClusterSize": "2"}, [At("launched", DeliverLate())])
+    assert f"another update has changed the stored {min(cancelled)}" in reason
+    assert not machine.update_stack({"ClusterSize": "2"})
+
+
 # --- The checks can fail ---
 
 

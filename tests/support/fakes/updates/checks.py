@@ -134,17 +134,18 @@ def _compare_members(world: FakeStack, revision: Revision) -> Iterator[str]:
 def _compare_names(world: FakeStack, revision: Revision) -> Iterator[str]:
     """Compare the voters with the records in the zone that the VPC asks for the stack's domain.
 
-    If the update has warned that clients must use addresses, the VPC need not ask the stack's zone.
+    A zone that the VPC does not use is compared all the same, because it may serve clients elsewhere.
     """
     if not revision.domain:
         return
     hosts = {*map(parse_host, revision.cluster_attributes["Endpoints"].split(","))}
     zone = world.route53.find_answering_zone(revision.domain)
+    if not world.route53.zones[revision.zone_id].is_associated:
+        zone = world.route53.zones[revision.zone_id]
     if all(map(is_ip_address, hosts)):
         assert revision.cluster_attributes["Warnings"] != "none", (
             "ClientEndpoints has addresses, without a warning"
         )
-        zone = world.route53.zones[revision.zone_id]
     elif unknown := {host for host in hosts if not host.endswith(revision.domain)}:
         yield f"the output ClientEndpoints has {sorted(unknown)}, which are outside {revision.domain}"
     records = [

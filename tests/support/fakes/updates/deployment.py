@@ -356,7 +356,6 @@ class Deployer:
     # --- Events ---
 
     def _update_settings(self, phase: Phase, new: Mapping[str, str], old: Mapping[str, str]) -> Attributes:
-        self.world.settings = dict(new)
         event = events.build_event(
             "Update", SETTINGS_RESOURCE_TYPE, dict(new), physical_id=events.STATE_PREFIX, old=dict(old)
         )
