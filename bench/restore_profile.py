@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from etcd_resize.planning.recovery.phases import PrepareData, StopMembers, TakeFinalSnapshot
+from etcd_resize.planning.recovery.phases import BeginRecovery, PrepareData, TakeFinalSnapshot
 
 STEPS = (
     "start the command, and copy the snapshot inside S3",
     "verify the snapshot, and revoke its leases",
-    "check the cluster again",
+    "check the cluster again, and stage the snapshot",
     "stop etcd",
     "last snapshot: upload the member's database",
     "last snapshot: verify and store it",
@@ -49,7 +49,12 @@ def build_profile(
         if (match := REPORT_PATTERN.search(message))
     ]
     (preview_start, preview_end), *_, (_, recovery_end) = invocations
-    messages = f"): {StopMembers()}", str(TakeFinalSnapshot()), UPLOAD_FINISHED_MESSAGE, str(PrepareData())
+    messages = (
+        str(BeginRecovery(needs_final_snapshot=True)),
+        str(TakeFinalSnapshot()),
+        UPLOAD_FINISHED_MESSAGE,
+        str(PrepareData()),
+    )
     recovery_steps = [_find_last_message_time(log, message) for message in messages]
     boundaries = start_time, preview_start, preview_end, *recovery_steps, recovery_end, end_time
     profile = {}

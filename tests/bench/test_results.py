@@ -157,7 +157,7 @@ def test_restore_goals_apply_to_the_gap_and_a_miss_is_reported(
 def test_restore_profile_divides_the_whole_command_into_steps() -> None:
     log = [
         (103.0, "REPORT RequestId: 1\tDuration: 2000 ms\tBilled Duration: 2000 ms"),
-        (106.0, "plan: recover (phase stopping): stop all members"),
+        (106.0, "plan: recover (phase idle): record that the members will be stopped"),
         (107.0, "plan: stop all members: done"),
         (110.0, "plan: recover (phase stopped): save the newest data in a last snapshot"),
         (115.0, "plan: read the data of a member: done"),

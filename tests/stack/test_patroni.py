@@ -31,6 +31,7 @@ from tests.support.patroni.servers import (
 )
 from tests.support.processes.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
 from tests.support.processes.etcd import require_etcd
+from tests.support.stacks.instances import list_members_that_used_staged_data
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 
@@ -236,6 +237,7 @@ def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, versio
     # Without etcd, Patroni restarts the primary read-only. Meanwhile, the other node cannot see its position.
     pair.delay_shutdown(f"sleep {SHUTDOWN_SECONDS}")
     question, result = stack.restore(snapshot, [pair])
+    assert list_members_that_used_staged_data(stack.world)
     assert "/service/orders/ will be paused" in " ".join(question.split())
     assert re.search(r"will be deleted: [^.]*billing", " ".join(question.split()))
     assert "patronictl resume orders" in " ".join(result.split())

@@ -18,7 +18,7 @@ from playground.load.write_stream import WriteStream
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
-from tests.support.stacks.instances import terminate_members
+from tests.support.stacks.instances import list_members_that_used_staged_data, terminate_members
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -71,7 +71,11 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     assert "a restore keeps its parameters" in desk.run_commands(
         [f"! {RESTORE_COMMANDS[0]} ClusterSize=1"], substitutions
     )
+    leader = world.wait_for_healthy_voters(3).leader
     desk.run_commands(RESTORE_COMMANDS, substitutions, answers="back\n")
+    (bootstrap_member,) = list_members_that_used_staged_data(world)
+    assert leader
+    assert bootstrap_member != leader.name
     world.wait_for_healthy_voters(3)
     assert read_test_keys(world) == {b"kept"}
     watched = desk.run_commands(

@@ -17,6 +17,7 @@ from etcd_resize.model.instance_status import (
     RUNNING_SCRIPTS_MESSAGE,
     UNKNOWN,
     InstanceStatus,
+    StagingResult,
     UploadResult,
 )
 from etcd_resize.model.load import CpuSample
@@ -84,6 +85,7 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
         revision=revision or 0,
         database_revision=_find_integer(details, "database-revision") or None,
         upload=_parse_upload_result(details),
+        staging=_parse_staging_result(details),
         supports_drain="drains" in lines,
     )
 
@@ -123,6 +125,12 @@ def _parse_upload_result(details: str) -> UploadResult | None:
     if not match:
         return None
     return UploadResult(match[1] or "", int(match[2] or 0), int(match[3] or 0), match[4] or "")
+
+
+def _parse_staging_result(details: str) -> StagingResult | None:
+    """Parse the result of the last staging, or return None if the agent cannot stage data."""
+    value = _find_value(details, "staging:")
+    return None if value is None else StagingResult(*value.split(" ", 2))
 
 
 def _find_value(details: str, name: str) -> str | None:

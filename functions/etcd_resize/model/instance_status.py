@@ -48,6 +48,19 @@ class UploadResult:
     problem: str = ""
 
 
+STAGING_RUNNING, STAGING_READY, STAGING_FAILED = "running", "ready", "failed"
+
+
+@dataclass(frozen=True)
+class StagingResult:
+    """The result of the last command to stage the data of a restore. It is empty before the first command."""
+
+    name: str = ""
+    state: str = ""
+    """STAGING_RUNNING, STAGING_READY or STAGING_FAILED. Any other state means that the staging was interrupted."""
+    problem: str = ""
+
+
 @json_keys(
     last_message="words",
     public_key="key",
@@ -135,6 +148,9 @@ class InstanceStatus:
     """Whether etcd was denied access to files whose owner or mode the instance corrects at its next boot."""
     deleted_files: tuple[str, ...] = ()
     """The files that are known to have been deleted while etcd runs: ``DATABASE_FILE``, ``WAL_FILES``, or both."""
+    staging: StagingResult | None = None
+    """The result of the last staging, or None for an instance of release 0.10 or older. Such an instance can neither
+    stage data nor stop a serving etcd without waiting for its database to become quiet."""
 
     @property
     def is_known(self) -> bool:

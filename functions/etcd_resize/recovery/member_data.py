@@ -16,12 +16,18 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
-from etcd_resize.instance.agent import build_database_upload_command, build_resume_command, build_stop_command
-from etcd_resize.model.instance_status import InstanceStatus, UploadResult
+from etcd_resize.instance.agent import (
+    build_database_upload_command,
+    build_resume_command,
+    build_stage_command,
+    build_stop_command,
+)
+from etcd_resize.model.instance_status import STAGING_RUNNING, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
-from etcd_resize.model.records import State
+from etcd_resize.model.records import State, build_cluster_token
+from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.sources import (
@@ -29,6 +35,7 @@ from etcd_resize.planning.recovery.sources import (
     is_current_cluster,
     may_have_hidden_quorum,
 )
+from etcd_resize.planning.recovery.staging import SECONDS_AFTER_STAGING
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
@@ -107,6 +114,40 @@ class MemberDataClient:
         }
         newest = max(revisions, key=revisions.__getitem__, default=None)
         return newest if newest and revisions[newest] >= max(min_revision, 1) else None
+
+    def stage_snapshot(
+        self, member: DesiredMember, snapshot: RestoreSnapshot, revision: int
+    ) -> StagingResult:
+        """Make the member's instance build the data of the next cluster, which starts at ``revision``, and wait for it.
+
+        The result is empty if the instance refuses the command, stops responding, reboots, or takes too long.
+        """
+        name, services, deadline = uuid4().hex, self.stack.services, self.deadline - SECONDS_AFTER_STAGING
+        token = build_cluster_token(self.stack.cluster, self.stack_id, self.stack.state.recovery.number + 1)
+
+        def plan_wait(result: StagingResult | None, _: object) -> Plan:
+            goal = "stage the snapshot"
+            if result is None:
+                return Plan(goal, (Wait("silent", f"{member.name} does not answer", HEALTH_TIMEOUT_SECONDS),))
+            wait = Wait("stage", f"{member.name} has not unpacked the snapshot yet", poll_quickly=True)
+            return Plan(goal, (wait,) if (result.name, result.state) == (name, STAGING_RUNNING) else ())
+
+        if services.clock.monotonic() >= deadline:
+            return StagingResult()
+        try:
+            source = f"{services.snapshots.presign_get(snapshot.uri)} {snapshot.sha256} {revision - snapshot.revision}"
+            initial_cluster, pem = (
+                f"{member.name}={member.identity.peer_url}",
+                self._build_command_credentials(member),
+            )
+            self._send_command_with_retries(
+                member, build_stage_command(name, initial_cluster, token, source, pem)
+            )
+            loop = ControlLoop({}, services.clock, deadline)
+            result = loop.run(lambda: self._get_instance_status(member).staging, plan_wait)
+        except (Refused, Retryable) as reason:
+            return StagingResult(problem=reason.problem.text)
+        return result if result and result.name == name else StagingResult()
 
     def stop_etcd(self, member: DesiredMember) -> None:
         """Tell the member's instance to stop etcd, and to keep it stopped across reboots."""

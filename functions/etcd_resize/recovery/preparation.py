@@ -54,10 +54,17 @@ class DataPreparation:
         self.lease_summary: LeaseSummary | None = None
         """The summary of the leases in ``requested_snapshot``."""
         if request.snapshot:
-            self.requested_snapshot, self.lease_summary = (
-                self.restore_sources.prepare_snapshot_and_check_same_cluster(request.snapshot)
-            )
-            self._check_patroni_is_paused_as_confirmed(self.lease_summary)
+            self.prepare_requested_snapshot()
+
+    def prepare_requested_snapshot(self) -> None:
+        """Search the live data for Patroni clusters, and set ``requested_snapshot`` and ``lease_summary``.
+
+        A repeated call reads the snapshot again only if the search has another result.
+        """
+        self.requested_snapshot, self.lease_summary = (
+            self.restore_sources.prepare_snapshot_and_check_same_cluster(self._request.snapshot)
+        )
+        self._check_patroni_is_paused_as_confirmed(self.lease_summary)
 
     def needs_upload(self, name: str, survivors: SurvivingMembers) -> bool:
         """Return whether a repair that starts from this member must upload its database to revoke leases."""

@@ -26,6 +26,7 @@ from etcd_resize.planning.recovery.sources import (
     find_intact_majority_error,
     find_members_with_data,
 )
+from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 from etcd_resize.planning.users import get_reserved_user_names
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
@@ -73,13 +74,14 @@ class RecoveryPreviewer:
             else self._stack.settings.user
         )
         users = "replaced" if snapshot.admins else "disabled" if auth_enabled else ""
+        is_staged = bool(choose_staging_member(state, view, survivors, snapshot, StagingProgress()))
         preview = RecoveryPreview(
             self._preparation.lease_summary,
             bool(view and has_quorum_without_unreachable(view, survivors)),
             survivors.legacy_member_names,
             vanishing_users=self._find_vanishing_users(state) if observation.has_quorum else None,
             downtime_seconds=estimate_downtime_seconds(
-                observation, snapshot, self._preparation.lease_summary
+                observation, snapshot, self._preparation.lease_summary, is_staged=is_staged
             ),
         )
         if observation.has_quorum and not preview.has_quorum:

@@ -5,7 +5,7 @@ Both commands invoke the function ``Provider`` directly.
     repair    after the quorum is lost, start from the newest data of any member or snapshot
     restore   start from a given snapshot, after saving the members' newest data in a final snapshot
 
-All members are stopped first, so that there are never two clusters. One member bootstraps the new cluster, like the
+All members are stopped before the new cluster starts, so that there are never two. One member bootstraps it, like the
 first member of a new stack, and the others join it as in a resize. The command then updates the stack to replace
 the members that did not join. If no instance is left, all members are replaced, and start from the snapshot.
 
@@ -45,7 +45,7 @@ from etcd_resize.model.records import IDLE, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.serialization import from_dict
-from etcd_resize.planning.recovery import phases
+from etcd_resize.planning.recovery import phases, staging
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
@@ -155,6 +155,7 @@ class _RecoveryProcedure:
         handlers: dict[type, Callable[[Any], RecoveryReply | None]] = {
             Refuse: self._refuse,
             phases.ReportLostMembers: lambda _: self._build_replace_reply(self._observation.view),
+            phases.StageData: self._stage_data,
             phases.BeginRecovery: self._begin_recovery,
             phases.StopMembers: self._stop_members,
             phases.TakeFinalSnapshot: self._take_final_snapshot,
@@ -180,6 +181,25 @@ class _RecoveryProcedure:
 
     def _refuse(self, step: Refuse) -> None:
         raise Refused(step.reason, step.remedy)
+
+    def _stage_data(self, step: phases.StageData) -> None:
+        """Make a member build the new data. That can take minutes, so then check the snapshot and the cluster again."""
+        state, preparation = self._stack.state, self._preparation
+        revision = staging.compute_staged_revision(state, self._observation.view, step.snapshot)
+        result = preparation.member_data.stage_snapshot(step.member, step.snapshot, revision)
+        progress = staging.record_staging_result(
+            self._progress.staging, step.member, revision, result, len(state.members)
+        )
+        if not progress.member:
+            logger.warning(
+                "%s has not staged the snapshot: %s", step.member.name, result.problem or "no result"
+            )
+        self._stack.lock.check_held()
+        preparation.prepare_requested_snapshot()
+        self._progress = replace(
+            self._progress, requested_snapshot=preparation.requested_snapshot, staging=progress
+        )
+        self._observation = self._observer.observe_and_check_recoverable(state)
 
     def _begin_recovery(self, step: phases.BeginRecovery) -> None:
         """Check that the uploads will be permitted, and store that the members are about to be stopped.
@@ -214,6 +234,8 @@ class _RecoveryProcedure:
             self._stack.state, self._request, self._progress.failed_members
         )
 
+        view = self._observation.view if self._observation.has_quorum else None
+
         def stop_member(step: StopEtcd) -> None:
             self._write_state_with_heartbeat(
                 phases.record_stop_command(self._stack.state, step.desired.instance)
@@ -224,7 +246,9 @@ class _RecoveryProcedure:
         survivors = self._executor.run_loop_until_done_or_out_of_time(
             self._executor.create_loop(None, {StopEtcd: stop_member}),
             self._poll_instances_and_write_heartbeat,
-            lambda survivors, _: plan_stop_members(survivors, frozenset(commanded_instances), left_running),
+            lambda survivors, _: plan_stop_members(
+                survivors, frozenset(commanded_instances), left_running, view
+            ),
         )
         self._observation, self._stopped_at = Observation(None, survivors), self._clock.monotonic()
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))
@@ -249,7 +273,9 @@ class _RecoveryProcedure:
         preparation = self._preparation
         if preparation.requested_snapshot:
             data = PreparedData(
-                snapshot=preparation.requested_snapshot, lease_summary=preparation.lease_summary
+                snapshot=preparation.requested_snapshot,
+                lease_summary=preparation.lease_summary,
+                staged_revision=self._progress.staging.revision,
             )
         else:
             data = self._sources.choose_and_prepare(

@@ -15,9 +15,9 @@ of the playground, and only as the control files in the folder `FAULTS_ORDERS/<s
 Each step of a resize has the injection points `before-` and `after-`: settings, userdata, turn (taking the lock),
 order (the join command), add, protect, promote, start, withdraw, snapshot, move-leader, remove, disarm, unprotect,
 accept and answer. In `hand-out`, a member receives a renewed certificate. In `restart`, a member restarts to trust
-another certificate authority. At a `before-` point, the function has not yet checked that it still holds the lock.
-`at-add`, `at-promote` and `at-remove` lie between that check and the change. At `over`, an event for the resource
-Cluster has ended.
+another certificate authority. In `stage`, a restore tells a member to stage the snapshot. At a `before-` point, the
+function has not yet checked that it still holds the lock. `at-add`, `at-promote` and `at-remove` lie between that check
+and the change. At `over`, an event for the resource Cluster has ended.
 
 Without control files, the function must behave as usual, except that it waits only HEALTH_TIMEOUT_SECONDS for
 unhealthy members.
@@ -168,18 +168,18 @@ def add_injection_points_to_proxy_client(module: ModuleType) -> None:
     """Let a test kill or pause the Lambda function at an etcd membership change or a certificate delivery.
 
     There is an injection point before each membership change, at which the function has already checked that it
-    holds the lock. There are also injection points before and after each delivery of a certificate.
+    holds the lock. There are also injection points before and after each delivery of a certificate, and
+    before and after the command to stage a snapshot.
     """
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
         add_injection_point_before(module.Gateway, method, name)
-    # A command that begins with a certificate, after the header of its signature, delivers a renewed certificate.
-    add_injection_points_around(
-        module.ProxyClient,
-        "send_command",
-        lambda _self, _identity, text: (
-            "hand-out" * bool(re.match(r"(?s:SIGNATURE=.*\nCHALLENGE=\S+\n)?-----", text))
-        ),
-    )
+
+    def get_point_name(_self: Any, _identity: Any, text: str) -> str:
+        # A command that begins with a certificate, after the header of its signature, delivers a renewed certificate.
+        match = re.match(r"(?s:SIGNATURE=.*\nCHALLENGE=\S+\n)?(-----|STAGE=)", text)
+        return {"-----": "hand-out", "STAGE=": "stage"}[match[1]] if match else ""
+
+    add_injection_points_around(module.ProxyClient, "send_command", get_point_name)
 
 
 def add_injection_points_to_cluster_resource(module: ModuleType) -> None:

@@ -483,8 +483,9 @@ def test_list_of_members_may_have_spaces_and_may_be_repeated(option: str) -> Non
     [
         (1, 1, {}, "20 seconds"),
         (1000, 1, {}, "50 seconds"),
-        (1, 1000, {}, "50 seconds"),
-        (2000, 2000, {}, "3 minutes"),
+        (1, 1000, {}, "20 seconds"),  # The snapshot is unpacked while etcd still serves.
+        (2000, 2000, {}, "90 seconds"),
+        (5000, 2000, {}, "5 minutes"),
         (1, 1, {"leases": "keep"}, "50 seconds"),  # etcd stays down until Patroni has demoted its primary.
     ],
 )
@@ -492,6 +493,8 @@ def test_confirmation_of_a_restore_estimates_the_downtime_from_the_data(
     database_megabytes: int, snapshot_megabytes: int, options: dict[str, Any], estimate: str
 ) -> None:
     world = create_stack(3)
+    for host in world.hosts.values():
+        host.enable_staging()
     uri = world.take_snapshot()
     world.etcd.size, world.etcd.patroni_prefixes = database_megabytes * 10**6, ("/service/orders/",)
     world.bucket.restorations[uri] = replace(world.bucket.restorations[uri], size=snapshot_megabytes * 10**6)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import shutil
@@ -15,8 +16,16 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command, build_stop_command
+from etcd_resize.instance.agent import (
+    OWN_DATA_SOURCE,
+    REVISION_BUMP,
+    build_join_command,
+    build_stage_command,
+    build_stop_command,
+)
 from etcd_resize.instance.instance_files import RUNTIME_DIR
+from etcd_resize.model.instance_status import STAGING_FAILED, STAGING_READY, STAGING_RUNNING, StagingResult
+from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from tests.support.fakes import in_process_proxy
@@ -148,6 +157,52 @@ def test_instance_restores_a_snapshot_only_if_its_checksum_matches(
     member.start_recovery(f"{source('snapshot.db')} {REVISION_BUMP}")
     member.wait_until_healthy()
     assert (member.get("key"), member.get("later")) == ("value", "")
+
+
+def stage_snapshot(member: RecoveryMember, name: str, restore: str) -> StagingResult:
+    """Make the member stage a snapshot for the token ``token-1``, and return the result."""
+    member.send_command(build_stage_command(name, member.single_member_cluster, "token-1", restore))
+    result = member.wait_for_status(
+        lambda status: bool(status.staging and status.staging.state != STAGING_RUNNING),
+        "the staging has ended",
+    ).staging
+    assert result
+    assert result.name == name
+    return result
+
+
+@pytest.mark.ci
+def test_instance_stages_a_snapshot_while_etcd_serves_and_starts_from_it_without_a_download(
+    source: Callable[[str], str], make: StartCluster, each_etcd: Path, tmp_path: Path
+) -> None:
+    (member,), snapshot = make(1), tmp_path / "snapshot.db"
+    member.machine.run("sh", "-c", f"mkdir -p /etc/default; echo {DELAYED_COMMIT_SETTING} >/etc/default/etcd")
+    member.machine.run("systemctl", "restart", "etcd")
+    written = member.put("key")
+    arguments = ["--endpoints", member.identity.client_url, "snapshot", "save", str(snapshot)]
+    subprocess.run([each_etcd.parent / "etcdctl", *arguments], check=True, capture_output=True)
+    pid = member.machine.run("systemctl", "show", "-p", "MainPID", "etcd")
+
+    damaged = bytes(len(snapshot.read_bytes()) - hashlib.sha256().digest_size)
+    (tmp_path / "damaged.db").write_bytes(damaged + hashlib.sha256(damaged).digest())
+    failure = stage_snapshot(member, "first", f"{source('damaged.db')} {REVISION_BUMP}")
+    assert (failure.state, may_indicate_damaged_data(failure.problem)) == (STAGING_FAILED, True), failure
+    assert [path.name for path in member.data.iterdir()] == ["member"]
+
+    restore = f"{source('snapshot.db')} {REVISION_BUMP}"
+    assert stage_snapshot(member, "second", restore).state == STAGING_READY
+    assert member.machine.run("systemctl", "show", "-p", "MainPID", "etcd") == pid
+    snapshot.unlink()
+
+    last_revision = member.put("later")  # etcd commits this write to its database only when it stops.
+    member.send_command(build_stop_command(is_serving=True))
+    assert member.wait_for_status(lambda status: status.stopped, "etcd is stopped").revision == last_revision
+    member.start_recovery(restore)
+    member.wait_until_healthy()
+    assert (member.get("key"), member.get("later")) == ("value", "")
+    assert member.put("next") == written + REVISION_BUMP + 1
+    assert [path.name for path in member.data.iterdir()] == ["member"]
+    assert (member.previous_data / "snap/db").exists()
 
 
 @pytest.mark.long

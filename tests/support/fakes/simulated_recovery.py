@@ -23,7 +23,13 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.instance_status import UNKNOWN, InstanceStatus
+from etcd_resize.model.instance_status import (
+    STAGING_FAILED,
+    STAGING_READY,
+    UNKNOWN,
+    InstanceStatus,
+    StagingResult,
+)
 from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import State
@@ -92,10 +98,22 @@ class Host:
     """Whether EC2 can neither start nor stop the instance."""
     failed_restore: bool = False
     restarted_at: float = float("-inf")
+    free_bytes: int | None = None
+    staging: StagingResult | None = None
+    """The result of its last staging, or None if its agent is too old for that."""
+    staging_outcome: StagingResult = field(default_factory=lambda: StagingResult(state=STAGING_READY))
+    """How its next staging of an intact snapshot ends."""
+    staged_values: tuple[str, ...] = ()
+    """The initial cluster, the token, the checksum and the revision bump of its staged data."""
+    has_used_staged_data: bool = False
 
     @property
     def name(self) -> str:
         return self.machine.identity.name
+
+    def enable_staging(self) -> None:
+        """Give the instance an agent that can stage a snapshot, and room for that."""
+        self.staging, self.free_bytes = self.staging or StagingResult(), 20 * 1024**3
 
     @property
     def runs_etcd(self) -> bool:
@@ -117,6 +135,7 @@ class SimulatedStack(FakeStack):
     damaged_data_output: str = DAMAGED_DATA_OUTPUT
     before_side_effect: Callable[[], None] = lambda: None
     """A hook that runs before each command to an instance, and before each write of the stored state."""
+    during_staging: Callable[[], object] = lambda: None
 
     def __post_init__(self) -> None:
         write_state = self.bucket.write_state
@@ -234,6 +253,7 @@ class SimulatedStack(FakeStack):
         host = self.hosts[instance]
         host.is_powered, host.has_crashed = is_powered, False
         host.restarted_at = self.clock.now
+        host.staging, host.staged_values = host.staging and StagingResult(), ()
         self.instances.stopped = {name for name, other in self.hosts.items() if not other.is_powered}
         self.synchronize()
 
@@ -255,6 +275,10 @@ class SimulatedStack(FakeStack):
         for host in self.hosts.values():
             identity = host.machine.identity
             if identity in statuses and host.is_powered and not host.is_firewalled:
+                if host.staging:
+                    statuses[identity] = replace(
+                        statuses[identity], staging=host.staging, disk_free_bytes=host.free_bytes
+                    )
                 if host.is_disk_full:
                     statuses[identity] = InstanceStatus(
                         UNKNOWN, last_message="mktemp: No space left on device"
@@ -268,12 +292,27 @@ class SimulatedStack(FakeStack):
         host = next((host for host in self.hosts.values() if host.machine.identity == identity), None)
         if host and host.is_disk_full:
             raise Retryable(f"cannot configure {identity.name}: mktemp: No space left on device")
+        if host and text.startswith("STAGE="):
+            self._stage_data(host, *text.partition("\n")[0].removeprefix("STAGE=").split())
+            return
         upload_name = re.match(r"SEND=(\w+)", text)
         super().send_command(identity, text)
         if host and upload_name:
             self.files[f"{upload_name[1]}.0"] = host.database
         if host and text.startswith(("WAKE\n", "REST\n")):
             host.has_crashed = False
+        self.synchronize()
+
+    def _stage_data(self, host: Host, name: str, *values: str) -> None:
+        assert host.staging, "an older agent does not know this command"
+        initial_cluster, token, url, sha256, bump = values
+        host.staging = replace(host.staging_outcome, name=name)
+        if self.files[url.partition("?")[0].rpartition("/")[2]].is_damaged:
+            host.staging = StagingResult(name, STAGING_FAILED, self.damaged_data_output)
+        is_ready = host.staging.state == STAGING_READY
+        host.staged_values = (initial_cluster, token, sha256, bump) if is_ready else ()
+        self.etcd.history.append(f"stage {host.name}")
+        self.during_staging()
         self.synchronize()
 
     def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
@@ -296,6 +335,8 @@ class SimulatedStack(FakeStack):
         if source.is_damaged:
             host.failed_restore = machine.stopped = True
             return
+        values = re.search(r"CLUSTER=(\S+)\n.*\n.*TOKEN=(\S+)\nRESTORE=\S+ (\S+) (\d+)", text)
+        host.has_used_staged_data = bool(values and values.groups() == host.staged_values)
         old_id, old_voters = self.etcd.cluster_id, {member.peer_urls[0] for member in self.etcd.voters}
         super()._handle_join_command(machine, text)
         if self.etcd.cluster_id != old_id:

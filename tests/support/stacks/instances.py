@@ -30,3 +30,12 @@ def terminate_members(world: World, numbers: Iterable[int]) -> None:
     )
     instance_power.disable_instance_protection(ec2, instances)
     ec2.terminate_instances(InstanceIds=instances)
+
+
+def list_members_that_used_staged_data(world: World) -> list[str]:
+    """Return the members on process machines that have started a cluster from data that they had staged."""
+    return [
+        machine.name
+        for machine in world.machines
+        if "using the staged data" in (machine.folder / "talk.log").read_text(encoding="utf-8")
+    ]

@@ -19,6 +19,7 @@ identify_command() {
         DRAIN) echo drain ;;
         REST) echo stop ;;
         WAKE) echo resume ;;
+        STAGE=*) echo stage ;;
         SEND=*) echo upload_database ;;
         LOG=*) echo upload_log ;;
         -----BEGIN*) echo update_certificates ;;

@@ -1,10 +1,11 @@
 #!/bin/sh
-# Keep the logs of the system from filling the disk. A timer runs this script every few minutes.
+# Keep the system's logs and abandoned staged data from filling the disk. A timer runs this script every few minutes.
 #
 # journald limits itself. But rsyslog and Docker keep their own copies of etcd's output, which can grow without a limit
 # between two rotations. Such a copy is emptied if it is large and the disk is filling up. The journal has the same lines.
 cd "${0%/*}" || exit 1
 . ./lib/common.sh
+. ./lib/data_directory.sh
 
 MAX_LOG_BYTES=52428800
 MAX_DISK_USAGE_PERCENT=60
@@ -29,4 +30,6 @@ if [ "$UNIT" = etcd-member.service ] && [ -d /var/lib/docker/containers ]; then
     limit_log "$(docker inspect --format '{{.LogPath}}' etcd-member 2>/dev/null)"
 fi
 umask 077
+mkdir -p "$RUNTIME_DIR"
+delete_abandoned_staged_data
 refill_reserve

@@ -36,12 +36,12 @@ def estimate_save_seconds(observation: Observation, snapshot: RestoreSnapshot) -
 
 
 def estimate_downtime_seconds(
-    observation: Observation, snapshot: RestoreSnapshot, summary: LeaseSummary | None
+    observation: Observation, snapshot: RestoreSnapshot, summary: LeaseSummary | None, *, is_staged: bool
 ) -> float:
-    """Estimate for how long etcd does not answer during a restore."""
+    """Estimate for how long etcd does not answer during a restore. Staged data is unpacked before the stop."""
     if observation.survivors.responding_members:
         # The wait for Patroni begins with the stop, so the old data is saved meanwhile.
         seconds = max(estimate_save_seconds(observation, snapshot), get_demotion_wait(summary))
     else:
         seconds = NEW_INSTANCES_SECONDS
-    return seconds + estimate_unpack_seconds(snapshot)
+    return seconds if is_staged else seconds + estimate_unpack_seconds(snapshot)

@@ -11,7 +11,7 @@ new phase, except for ``State.with_cluster_id``. This module does no I/O.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.instance.agent import REVISION_BUMP
@@ -42,6 +42,7 @@ from etcd_resize.planning.recovery.sources import (
     get_last_effective_recovery,
     is_current_cluster,
 )
+from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 
 
 @dataclass(frozen=True)
@@ -70,6 +71,8 @@ class PreparedData:
     """The member that starts from the data on its own disk."""
     lease_summary: LeaseSummary | None = None
     """The summary of the leases in the data, or None if the data was not read."""
+    staged_revision: int = 0
+    """The revision at which a member's staged copy of the snapshot starts, or 0 if there is no such copy."""
 
 
 @dataclass(frozen=True)
@@ -85,6 +88,7 @@ class RecoveryProgress:
     data: PreparedData | None = None
     failed_members: tuple[DesiredMember, ...] = ()
     """The members that have failed to start the new cluster."""
+    staging: StagingProgress = field(default_factory=StagingProgress)
 
 
 # --- Steps ---
@@ -95,6 +99,15 @@ class ReportLostMembers(Step):
     """End the request, because the cluster works. The reply names the members that must be replaced."""
 
     text = "find the members that must be replaced"
+
+
+@dataclass(frozen=True)
+class StageData(Step):
+    """Make a member build the data of the new cluster while the old one still serves. Nothing is stored."""
+
+    member: DesiredMember
+    snapshot: RestoreSnapshot
+    text = "download and unpack the snapshot on {member.name}, while etcd still serves"
 
 
 @dataclass(frozen=True)
@@ -221,6 +234,10 @@ def _decide_first_step(
         error := find_intact_majority_error(state, view, observation.survivors, request.give_up)
     ):
         return Refuse(error.problem.text, error.problem.remedy)
+    if snapshot and (
+        member := choose_staging_member(state, view, observation.survivors, snapshot, progress.staging)
+    ):
+        return StageData(member, snapshot)
     return BeginRecovery(needs_final_snapshot=bool(snapshot) and not is_same_restore)
 
 
@@ -248,12 +265,15 @@ def find_bootstrap_candidates(survivors: SurvivingMembers, progress: RecoveryPro
     """Return the stopped members that have not failed to start the new cluster, with the newest agent first.
 
     All of them would restore the same file, but an old agent lets the old cluster's login tokens hang. Among equal
-    agents, the member with the newest data comes first.
+    agents, the member with the newest data comes first. A member that has staged the data precedes all others, and one
+    that has failed to stage it follows them.
     """
     agent_versions = {managed.desired: survivors.get_agent_version(managed) for managed in survivors.members}
     stopped = sort_stopped_members_by_revision(survivors)
     candidates = [member for member in stopped if member not in progress.failed_members]
-    return sorted(candidates, key=agent_versions.__getitem__, reverse=True)
+    candidates.sort(key=agent_versions.__getitem__, reverse=True)
+    staging = progress.staging
+    return sorted(candidates, key=lambda member: (member != staging.member, member in staging.failed_members))
 
 
 def is_current_cluster_working(state: State, observation: Observation) -> bool:
@@ -404,6 +424,8 @@ def _build_new_cluster_record(
     source_revision = snapshot.revision if snapshot else source_revision
     revisions = (status.revision for status in survivors.statuses.values())
     revision = max(*revisions, state.recovery.revision, source_revision) + REVISION_BUMP
+    # If the staged revision is too low, the join command does not match the staged data, and the agent builds it again.
+    revision = max(revision, data.staged_revision)
     is_restore = data.source is None
     stale_addresses = state.addresses if is_restore else get_last_effective_recovery(state).stale_addresses
     abandoned_addresses = (

@@ -144,11 +144,13 @@ def plan_stop_members(
     survivors: SurvivingMembers,
     commanded_instances: frozenset[str],
     unstopped_instances: Collection[str] = (),
+    view: ClusterView | None = None,
 ) -> Plan:
     """Plan to stop the etcd of every member.
 
     ``commanded_instances`` contains the IDs of the instances that have already received the stop command. The
-    ``unstopped_instances`` are left running, unless their agents respond.
+    ``unstopped_instances`` are left running, unless their agents respond. ``view`` shows the cluster just before the
+    stop, if it was working.
     """
     running = [
         managed
@@ -157,10 +159,10 @@ def plan_stop_members(
         and not survivors.is_instance_stopped(managed)
         and (managed.instance not in unstopped_instances or managed in survivors.responding_members)
     ]
-    goal = "stop all members"
+    blockers = tuple(_find_stop_blockers(survivors, running))
     return Plan(
-        goal,
-        (*_find_stop_blockers(survivors, running),) or (*_build_stop_steps(running, commanded_instances),),
+        "stop all members",
+        blockers or tuple(_build_stop_steps(survivors, running, commanded_instances, view)),
     )
 
 
@@ -176,14 +178,26 @@ def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMe
 
 
 def _build_stop_steps(
-    running: Iterable[ManagedMember], commanded_instances: frozenset[str]
+    survivors: SurvivingMembers,
+    running: Collection[ManagedMember],
+    commanded_instances: frozenset[str],
+    view: ClusterView | None,
 ) -> Iterable[Step]:
     """Yield a ``StopEtcd`` step for each running member that has not received the stop command yet.
 
     Then yield one ``Wait`` step if any member has received the command, but is still running.
+
+    The leader stops last. Otherwise, it would try to transfer its leadership to a member that is stopping, and wait
+    seven seconds for that. An older agent would use most of the saved time to wait for a quiet database, so its leader
+    stops with the others.
     """
     stopping = [managed for managed in running if managed.instance in commanded_instances]
-    yield from (StopEtcd(managed.desired) for managed in running if managed not in stopping)
+    for managed in running:
+        can_stop_quickly = view and survivors.get_instance_status(managed).staging is not None
+        member = view.find_member_by_url(managed.identity.peer_url) if view and can_stop_quickly else None
+        must_wait = view and member and member == view.leader and len(running) > 1
+        if managed not in stopping and not must_wait:
+            yield StopEtcd(managed.desired, is_serving=bool(member and member.health.serving))
     if stopping:
         yield Wait(
             "rest",

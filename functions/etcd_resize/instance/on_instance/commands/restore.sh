@@ -7,15 +7,9 @@
 # member's own data is intact.
 . ./lib/common.sh
 . ./lib/data_directory.sh
-. ./lib/raft_index.sh
-. ./lib/transfer.sh
+. ./lib/new_data.sh
 
 DEFAULT_REVISION_BUMP=1000000000
-DOWNLOAD_ATTEMPTS=6
-DOWNLOAD_RETRY_SECONDS=5
-CURL_WRITE_ERROR=23
-# The versions whose files raise_raft_index has been tested with.
-EDITABLE_VERSIONS='^etcdutl version: 3\.[567]\.'
 
 source=$1
 expected_sha256=$2
@@ -23,59 +17,20 @@ revision_bump=${3:-$DEFAULT_REVISION_BUMP}
 source_name=${source%%\?*}
 source_name=${source_name##*/}
 
-# Print the value of a variable that etcd's unit sets.
-get_unit_variable() {
-    get_unit_property Environment | sed -nE "s/.*\\<$1=([^ \"]+).*/\\1/p"
-}
-
-# Print etcd's container image, or nothing if etcd is installed on the instance. Flatcar names its image in two parts.
-find_container_image() {
-    local image tag
-    image=$(get_unit_variable ETCD_IMAGE)
-    tag=$(get_unit_variable ETCD_IMAGE_TAG)
-    if [ -z "$image" ] && [ -n "$tag" ]; then
-        image=$(get_unit_variable ETCD_IMAGE_URL):$tag
+# Move the staged data to the draft directory if it is what this restore would build. Otherwise, delete it and fail.
+#
+# The subshell releases the lock. A staging that is still running keeps its files.
+take_staged_data() (
+    [ -e "$STAGING_DIR" ] && acquire_staging_lock || exit 1
+    if describe_staged_data | cmp -s - "$STAGING_MARKER_FILE"; then
+        rm "$STAGING_MARKER_FILE" && mv -T "$STAGING_DIR" "$DRAFT_DIR" && echo "using the staged data" && exit
     fi
-    echo "$image"
-}
+    delete_staged_data
+    exit 1
+)
 
-# Run etcdutl or etcdctl, in the container image $image if there is one.
-run_etcd_tool() {
-    local tool="$1"
-    shift
-    if [ -z "$image" ]; then
-        "$tool" "$@"
-    else
-        "$(command -v podman || echo docker)" run --rm --user=0 --network=host --security-opt=label=disable \
-            "--volume=$DATA:$DATA" "--entrypoint=$tool" "$image" "$@"
-    fi
-}
-
-# Download the snapshot into a file, and verify its checksum.
-download_snapshot() {
-    local attempt=1 sha256
-    until download_file "$source" "$1"; do
-        if [ $? = "$CURL_WRITE_ERROR" ] || [ $((attempt += 1)) -gt "$DOWNLOAD_ATTEMPTS" ]; then
-            return 1
-        fi
-        sleep "$DOWNLOAD_RETRY_SECONDS"
-    done
-    sha256=$(openssl dgst -sha256 <"$1" | sed 's/.* //')
-    if [ "$sha256" != "$expected_sha256" ]; then
-        printf 'its sha256 is %.16s..., wanted %.16s...\n' "$sha256" "$expected_sha256"
-        return 1
-    fi
-}
-
-# Build a data directory in the draft directory from a snapshot or database file.
-build_data_directory() {
-    local file="$1" tool=etcdutl etcd_dir version
-    image=$(find_container_image)
-    etcd_dir=$(get_unit_property ExecStart | sed -n 's/^{ path=\([^ ]*\)\/.*/\1/p' | tail -n 1)
-    export PATH="/usr/lib/etcd-resize:$etcd_dir:$PATH" ETCDCTL_API=3
-    # etcd 3.4 has no etcdutl.
-    version=$(run_etcd_tool etcdutl version 2>/dev/null) || tool=etcdctl
-
+# Build the new data unless it is staged, and put it in the place of the member's own. The output explains a failure.
+replace_data() {
     # A recovery brings its own cluster token. A new stack uses the one in the member's settings.
     ETCD_INITIAL_CLUSTER_TOKEN=$(get_unit_variable ETCD_INITIAL_CLUSTER_TOKEN)
     # shellcheck source=/dev/null
@@ -83,33 +38,7 @@ build_data_directory() {
     # shellcheck source=/dev/null
     . "./$RESTORING_JOIN_FILE"
 
-    set -- "--data-dir=$DRAFT_DIR/new" \
-        "--name=${ETCD_INITIAL_CLUSTER%%=*}" \
-        "--initial-cluster=$ETCD_INITIAL_CLUSTER" \
-        "--initial-advertise-peer-urls=${ETCD_INITIAL_CLUSTER#*=}" \
-        "--initial-cluster-token=$ETCD_INITIAL_CLUSTER_TOKEN"
-    if run_etcd_tool "$tool" snapshot restore --help | grep -q bump; then
-        set -- "$@" "--bump-revision=$revision_bump" --mark-compacted
-    fi
-    # Only a snapshot ends with a hash.
-    [ "$file" != "$DATABASE_FILE" ] || set -- "$@" --skip-hash-check
-    run_etcd_tool "$tool" snapshot restore "$file" "$@" || return
-    if echo "$version" | grep -q "$EDITABLE_VERSIONS"; then
-        raise_raft_index "$DRAFT_DIR/new/member"
-    fi
-}
-
-# Build the new data, and put it in the place of the member's own. The output explains a failure.
-replace_data() {
-    local file="$DATABASE_FILE"
-    mkdir -p "$DRAFT_DIR" || return
-    if [ "$source" != data ]; then
-        file=$DRAFT_DIR/db
-        download_snapshot "$file" || return
-    fi
-    build_data_directory "$file" || return
-    # Delete the download first, so that the sync need not write it to the disk.
-    rm -f "$DRAFT_DIR/db"
+    take_staged_data || build_new_data "$DRAFT_DIR" || return
     ! id etcd >/dev/null 2>&1 || chown -R etcd: "$DATA"
     # A power cut must not leave the new data in place without its content.
     sync

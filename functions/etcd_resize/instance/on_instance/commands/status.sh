@@ -144,6 +144,14 @@ print_membership() {
         echo drains
     fi
     [ -z "$UPLOADS" ] || echo "sent: $(cat "$UPLOAD_RESULT_FILE" 2>/dev/null)"
+    echo "staging: $(read_staging_result)"
+}
+
+# Print the result of the last staging. A staging that no longer holds its lock is not running, whatever it has reported.
+read_staging_result() {
+    [ -e "$STAGING_RESULT_FILE" ] || return 0
+    flock --shared --nonblock "$STAGING_LOCK_FILE" sed 's/^\([^ ]*\) running$/\1 interrupted/' "$STAGING_RESULT_FILE" ||
+        cat "$STAGING_RESULT_FILE"
 }
 
 # Up to 3.4, etcd writes to the journal directly, and only the priority of a message shows that it is fatal.

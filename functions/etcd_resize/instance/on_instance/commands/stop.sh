@@ -4,6 +4,7 @@
 . ./lib/database.sh
 . ./lib/permissions.sh
 
+work_dir=$1
 # The time that is left for all waits of this script.
 seconds_left=120
 # An etcd that has exited this often, in this much time, cannot start with its data.
@@ -16,6 +17,15 @@ MAX_SECONDS_WHILE_SERVING=10
 
 is_etcd_serving() {
     [ "$(get_unit_property ActiveState)" = active ]
+}
+
+# Return whether the function has just seen etcd serve clients, and etcd is not starting again. It has then replayed its
+# write-ahead log, and commits its writes when it is stopped.
+is_known_to_commit_on_stop() {
+    grep -qsx SERVING "$work_dir/command" && is_etcd_serving || return
+    case $(find_last_log_event 'starting (etcd )?server|ready to serve') in
+        starting*) return 1 ;;
+    esac
 }
 
 find_last_start_message() {
@@ -58,8 +68,10 @@ acquire_lock
 ! is_stopped || exit 0
 if [ -e "$JOIN_FILE" ] && [ -e "$DATABASE_FILE" ] && ! is_etcd_serving; then
     replay_write_ahead_log
+    wait_until_database_is_quiet
+elif ! is_known_to_commit_on_stop; then
+    wait_until_database_is_quiet
 fi
-wait_until_database_is_quiet
 stop_etcd || exit 1
 # An etcd that was killed may not have synced the revision that is read here.
 [ ! -e "$DATABASE_FILE" ] || sync "$DATABASE_FILE"

@@ -44,6 +44,12 @@ UNSYNCED_STOP_FILE=$RUNTIME_DIR/stop.unsynced
 RESTORE_MESSAGE_FILE=$RUNTIME_DIR/restore-message
 # The result of the last database upload.
 UPLOAD_RESULT_FILE=$RUNTIME_DIR/upload-result
+# Held by each script that changes the staged data.
+STAGING_LOCK_FILE=$RUNTIME_DIR/staging-lock
+# The progress or the result of the last staging.
+STAGING_RESULT_FILE=$RUNTIME_DIR/staging-result
+# Describes the staged data once it is complete and synced. A reboot deletes the marker, so the data is not used.
+STAGING_MARKER_FILE=$RUNTIME_DIR/staging-marker
 
 WAL_DIR=${DATA:?}/member/wal
 DATABASE_FILE=$DATA/member/snap/db

@@ -2,6 +2,10 @@
 
 # A restore builds the new data here.
 DRAFT_DIR=$DATA/draft
+# The new data is built here while etcd still serves.
+STAGING_DIR=$DATA/staged
+# Only the invocation that has staged the data uses it, and Lambda ends an invocation after this time.
+STAGING_LIFETIME_MINUTES=15
 PREVIOUS_DATA_DIR=$DATA.left
 # Moving the data out of its own volume would copy it.
 if mountpoint -q "$DATA"; then
@@ -41,3 +45,19 @@ move_data_aside() {
 activate_join_file() {
     mv "$1" "$JOIN_FILE" && sync . && rm -f "$STOPPED_JOIN_FILE" "$REVISION_FILE" "$RESTORE_MESSAGE_FILE" && sync .
 }
+
+# Lock the staged data until the shell exits. The status holds this lock for a moment, so the function waits briefly.
+acquire_staging_lock() {
+    exec 8>"$STAGING_LOCK_FILE" && flock --wait "$LOCK_TIMEOUT_SECONDS" 8
+}
+
+# Delete the staged data. The caller must hold its lock.
+delete_staged_data() {
+    rm -f "$STAGING_MARKER_FILE" && rm -rf "$STAGING_DIR"
+}
+
+# Delete staged data that is incomplete or has expired, because the function has died or the power has failed.
+delete_abandoned_staged_data() (
+    [ -e "$STAGING_DIR" ] && acquire_staging_lock || exit 0
+    [ -n "$(find "$STAGING_MARKER_FILE" -mmin "-$STAGING_LIFETIME_MINUTES" 2>/dev/null)" ] || delete_staged_data
+)
