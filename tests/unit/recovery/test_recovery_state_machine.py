@@ -212,8 +212,10 @@ class RecoveryStateMachine(RuleBasedStateMachine):
     def repair_and_maybe_decline(self, interruption: Interruption, *, confirms: bool) -> None:
         self.run_command("repair", self.repair, interruption, confirms=confirms)
 
-    @rule(interruption=INTERRUPTIONS, index=st.integers(0, 3))
-    def restore_snapshot(self, interruption: Interruption, index: int) -> None:
+    @rule(interruption=INTERRUPTIONS, index=st.integers(0, 3), can_stage=st.sampled_from((True, True, False)))
+    def restore_snapshot(self, interruption: Interruption, index: int, *, can_stage: bool = False) -> None:
+        for host in self.world.hosts.values() if can_stage else ():
+            host.enable_staging()
         uris = [uri for uri in self.world.bucket.snapshots if uri.startswith("s3://")]
         self.run_command(
             "restore", lambda operations: self.restore(operations, uris[index % len(uris)]), interruption
