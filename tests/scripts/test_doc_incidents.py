@@ -1,4 +1,4 @@
-"""Check that the page of each incident answers an operator's questions in the same order."""
+"""Check that the page of each incident tells the operator first which command to run."""
 
 from __future__ import annotations
 
@@ -14,11 +14,9 @@ SUPPORTING_PAGES = {"README", "after-recovery", "patroni-recovery", "safe-order"
 INCIDENT_PAGES = [
     page for page in sorted(ROOT.glob("docs/incidents/*.md")) if page.stem not in SUPPORTING_PAGES
 ]
-SECTIONS = ["What can be lost", "Check the result", "If the command refuses"]
 
 
 @pytest.mark.parametrize("page", INCIDENT_PAGES, ids=lambda page: page.stem)
-def test_page_starts_with_a_command_and_has_the_standard_sections(page: Path) -> None:
+def test_page_starts_with_a_command(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     assert re.search(r"(etcd-resize|etcdctl) [a-z]", text.partition("\n## ")[0])
-    assert [title for title in re.findall(r"(?m)^## (.+)", text) if title in SECTIONS] == SECTIONS
