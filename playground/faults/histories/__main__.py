@@ -51,6 +51,7 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
         choices=range(1, STEP_COUNT + 1),
         help="run only the steps with these numbers, to find the smallest history that fails",
     )
+    parser.add_argument("--stop", action="store_true", help="stop after the first history that fails")
     parser.add_argument("--network", default="127.92", help="the first two octets of the machines' addresses")
     return parser.parse_args(arguments)
 
@@ -112,6 +113,8 @@ def run_histories(options: argparse.Namespace, console: Console) -> int:
             json_files.write_atomically(
                 options.result, {str(key): asdict(row) for key, row in results.items()}
             )
+            if options.stop and result.problems:
+                break
             world.delete_stack_and_leftover_instances()
     failures = {seed: result for seed, result in results.items() if result.problems}
     for seed, result in failures.items():

@@ -6,26 +6,20 @@ current parameters, so that it is valid after any earlier step.
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from typing import Literal
 
+from playground.faults.histories.parameters import SETTING_VALUES
 from playground.faults.world import FaultWorld
 from playground.host import tools
 
 MAX_CLUSTER_SIZE = 5
-SETTING_VALUES = {
-    "AutoCompactionRetention": ("1h", "2h"),
-    "ElectionMilliseconds": ("1000", "1200"),
-    "CloudWatchMetrics": ("alarms", "all"),
-    "MaxRequestBytes": ("1572864", "2097152"),
-    "ProtectMachines": ("true", "false"),
-    "QuotaBackendBytes": ("2147483648", "1073741824"),
-    "SnapshotRetentionDays": ("14", "7"),
+COMPANION_VALUES = {
+    "AutoCompactionMode": {"AutoCompactionRetention": "0"},
+    "AutoCompactionRetention": {"AutoCompactionMode": "periodic"},
 }
-"""The parameters that `SwitchSetting` changes, each with the two values between which it switches.
-
-CloudWatchMetrics and SnapshotRetentionDays send no event to the provider function, so most faults cannot strike them.
-"""
+"""The values of other parameters with which both values of a setting are valid."""
 
 DomainKind = Literal["default", "renamed", "own zone", "mistyped", "off"]
 
@@ -35,6 +29,7 @@ class Resize:
     """A change of ClusterSize by ``difference``, or in the other direction if the size is already at its limit."""
 
     difference: int
+    parameter_names = ("ClusterSize",)
 
     def __str__(self) -> str:
         return f"{'grow' if self.difference > 0 else 'shrink'} by {abs(self.difference)}"
@@ -55,6 +50,11 @@ class Replace:
 
     number: int | None = None
 
+    @property
+    def parameter_names(self) -> tuple[str, ...]:
+        """Return the parameters that this change sets, if the cluster has a member with its number."""
+        return (f"Replace{self.number}" if self.number else "Members",)
+
     def __str__(self) -> str:
         return f"replace member {self.number}" if self.number else "replace all members"
 
@@ -66,8 +66,39 @@ class Replace:
 
 
 @dataclass(frozen=True)
+class RequestReplacement:
+    """A replacement of the first member, as ``etcd-resize replace`` and the automatic healing request it."""
+
+    parameter_names = ("AutomaticReplacement",)
+
+    def __str__(self) -> str:
+        return "request the replacement of member 1"
+
+    def build_parameters(self, _: FaultWorld) -> dict[str, str]:
+        """Return the stack parameters that make this change. The number must be higher than all earlier ones."""
+        return {"AutomaticReplacement": f"{int(time.time()) % 10**8 + 1}-1"}
+
+
+@dataclass(frozen=True)
+class SwapSubnets:
+    """A swap of the first two subnets, which replaces their members without a change of the settings or the markers."""
+
+    parameter_names = ("SubnetIds",)
+
+    def __str__(self) -> str:
+        return "swap two subnets"
+
+    def build_parameters(self, world: FaultWorld) -> dict[str, str]:
+        """Return the stack parameters that make this change."""
+        first, second, *others = world.get_parameter("SubnetIds").split(",")
+        return {"SubnetIds": ",".join((second, first, *others))}
+
+
+@dataclass(frozen=True)
 class Upgrade:
     """An upgrade to the next minor version of etcd. A cluster of the newest version only has its members replaced."""
+
+    parameter_names = ("EtcdVersion", "Members")
 
     def __str__(self) -> str:
         return "upgrade etcd"
@@ -87,6 +118,7 @@ class SetDomain:
     """A change of Domain and HostedZoneId. A mistyped domain lies outside the user's own hosted zone."""
 
     kind: DomainKind
+    parameter_names = ("Domain", "HostedZoneId")
 
     def __str__(self) -> str:
         return f"set the domain to {self.kind!r}"
@@ -112,13 +144,19 @@ class SwitchSetting:
 
     name: str
 
+    @property
+    def parameter_names(self) -> tuple[str, ...]:
+        """Return the parameters that this change sets."""
+        return (self.name, *COMPANION_VALUES.get(self.name, ()))
+
     def __str__(self) -> str:
         return f"change {self.name}"
 
     def build_parameters(self, world: FaultWorld) -> dict[str, str]:
         """Return the stack parameters that make this change."""
         first, second = SETTING_VALUES[self.name]
-        return {self.name: second if world.get_parameter(self.name) == first else first}
+        value = second if world.get_parameter(self.name) == first else first
+        return {self.name: value, **COMPANION_VALUES.get(self.name, {})}
 
 
-Change = Resize | Replace | Upgrade | SetDomain | SwitchSetting
+Change = Resize | Replace | RequestReplacement | SwapSubnets | Upgrade | SetDomain | SwitchSetting

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Literal, get_args
 
-from playground.faults.histories import changes, injections
+from playground.faults.histories import changes, injections, parameters
 from playground.faults.histories.changes import Change, DomainKind
 from playground.faults.histories.injections import Injection
 from playground.faults.rows.aws import DESCRIBE_INSTANCES_CALL, UNPROTECT_CALL
@@ -16,8 +16,11 @@ from playground.host import tools
 
 STEP_COUNT = 4
 FAULT_PROBABILITY = 0.7
-SECOND_CHANGE_PROBABILITY = 0.3
-"""How often an update also changes the domain or a setting."""
+SCHEDULES_PROBABILITY = 0.4
+"""How often the schedules fire between the events of Settings and Cluster."""
+AWKWARD_PROBABILITY = 0.5
+EARLY_DELETION_PROBABILITY = 0.3
+TLS_PROBABILITY = 0.85
 
 COMMON_POINTS = ("before-turn", "after-turn", "before-answer", "after-answer")
 """The injection points that every update reaches. At the last two, the resource Cluster has already succeeded."""
@@ -37,9 +40,13 @@ class Step:
 
     changes: tuple[Change, ...]
     injection: Injection | None = None
+    fires_schedules: bool = False
+    """Whether all schedules fire after the event of Settings, and before that of Cluster."""
 
     def __str__(self) -> str:
-        return " and ".join(map(str, self.changes)) + (f"; {self.injection}" if self.injection else "")
+        schedules = "the schedules fire before the event of Cluster" if self.fires_schedules else None
+        parts = (" and ".join(map(str, self.changes)), schedules, self.injection)
+        return "; ".join(str(part) for part in parts if part)
 
 
 @dataclass(frozen=True)
@@ -50,16 +57,34 @@ class History:
     version: str
     steps: tuple[Step, ...]
     deleted_by: Literal["CloudFormation", "etcd-resize"] = "CloudFormation"
+    tls: bool = True
+    is_awkward: bool = False
+    """Whether CloudFormation describes the stack with a delay, and without its outputs during each operation."""
+    is_deleted_unrepaired: bool = False
+    """Whether the stack is deleted in the state that the last update has left, without any advice being followed."""
+
+    @property
+    def creation_parameters(self) -> dict[str, str]:
+        """Return the parameters that the seed has chosen for the new stack."""
+        return {
+            "ClusterSize": str(self.size),
+            "EtcdVersion": self.version,
+            "Tls": "on" if self.tls else "off",
+        }
 
     @property
     def creation_text(self) -> str:
         """Return the description of the stack's creation."""
-        return f"create a cluster of size {self.size} with etcd {self.version}"
+        remarks = (
+            "" if self.tls else ", without TLS",
+            ", in an awkward CloudFormation" if self.is_awkward else "",
+        )
+        return f"create a cluster of size {self.size} with etcd {self.version}{''.join(remarks)}"
 
     @property
     def deletion_text(self) -> str:
         """Return the description of the stack's deletion."""
-        return f"delete the stack with {self.deleted_by}"
+        return f"delete the {'unrepaired ' if self.is_deleted_unrepaired else ''}stack with {self.deleted_by}"
 
 
 def generate_history(seed: int) -> History:
@@ -70,17 +95,26 @@ def generate_history(seed: int) -> History:
     steps = []
     for _ in range(STEP_COUNT):
         main_change = _draw_change(random, size)
-        other_changes = [_draw_other_change(random)] if random.random() < SECOND_CHANGE_PROBABILITY else []
-        step_changes = (
-            main_change,
-            *(other for other in other_changes if type(other) is not type(main_change)),
-        )
         has_fault = random.random() < FAULT_PROBABILITY
-        steps.append(Step(step_changes, _draw_injection(random, main_change, size) if has_fault else None))
+        steps.append(
+            Step(
+                _add_further_changes(random, main_change),
+                _draw_injection(random, main_change, size) if has_fault else None,
+                random.random() < SCHEDULES_PROBABILITY,
+            )
+        )
         # The size is a guess, which only makes later steps fit better. Most faults cause a rollback.
         if isinstance(main_change, changes.Resize) and not has_fault:
             size = main_change.compute_size(size)
-    return History(initial_size, version, tuple(steps), random.choice(("CloudFormation", "etcd-resize")))
+    return History(
+        initial_size,
+        version,
+        tuple(steps),
+        deleted_by=random.choice(("CloudFormation", "etcd-resize")),
+        tls=random.random() < TLS_PROBABILITY,
+        is_awkward=random.random() < AWKWARD_PROBABILITY,
+        is_deleted_unrepaired=random.random() < EARLY_DELETION_PROBABILITY and bool(steps[-1].injection),
+    )
 
 
 def _draw_change(random: Random, size: int) -> Change:
@@ -88,18 +122,34 @@ def _draw_change(random: Random, size: int) -> Change:
     differences = [step for step in (-2, -1, 1, 2) if 1 <= size + step <= changes.MAX_CLUSTER_SIZE]
     weights: dict[Change, int] = {
         changes.Resize(random.choice(differences)): 6,
-        changes.Replace(random.randint(1, size)): 3,
+        changes.Replace(random.randint(1, size)): 2,
+        changes.RequestReplacement(): 1,
+        changes.SwapSubnets(): 1,
         changes.Replace(): 1,
         changes.Upgrade(): 3,
-        _draw_other_change(random): 7,
+        _draw_domain(random): 4,
+        _draw_setting(random): 2,
     }
     return random.choices([*weights], [*weights.values()])[0]
 
 
-def _draw_other_change(random: Random) -> Change:
-    """Draw a change that replaces no member."""
-    domain = changes.SetDomain(random.choice(get_args(DomainKind)))
-    return random.choice((domain, domain, changes.SwitchSetting(random.choice([*changes.SETTING_VALUES]))))
+def _add_further_changes(random: Random, main_change: Change) -> tuple[Change, ...]:
+    """Return the main change together with changes that replace no member, up to the limit of parameters."""
+    drawn, names = [main_change], {*main_change.parameter_names}
+    for _ in range(random.choice((0, 1, 2, 2))):
+        change = random.choice((_draw_domain, _draw_setting, _draw_setting, _draw_setting))(random)
+        all_names = names.union(change.parameter_names)
+        if names.isdisjoint(change.parameter_names) and len(all_names) <= parameters.MAX_CHANGED_PARAMETERS:
+            drawn, names = [*drawn, change], all_names
+    return tuple(drawn)
+
+
+def _draw_domain(random: Random) -> Change:
+    return changes.SetDomain(random.choice(get_args(DomainKind)))
+
+
+def _draw_setting(random: Random) -> Change:
+    return changes.SwitchSetting(parameters.draw_setting_name(random, parameters.SETTING_VALUES))
 
 
 def _draw_injection(random: Random, change: Change, size: int) -> Injection:
@@ -126,6 +176,7 @@ def _draw_injection(random: Random, change: Change, size: int) -> Injection:
             random.choice(points), random.randrange(2 * size), random.choice(("dies", "hangs")), flip_coin()
         ): 5,
         injections.FailInstallation(_predict_new_member(change, size)): 1 if has_join else 0,
+        injections.FireSchedules(random.choice(points)): 3,
         injections.RemoveMemberByHand(): 2 if size > 1 else 0,
     }
     return random.choices([*weights], [*weights.values()])[0]
@@ -135,11 +186,13 @@ def _predict_membership_changes(change: Change) -> Sequence[bool]:
     """Return whether the change adds a member, and whether it removes one."""
     if isinstance(change, changes.Resize):
         return change.difference > 0, change.difference < 0
-    return (isinstance(change, (changes.Replace, changes.Upgrade)),) * 2
+    return (not isinstance(change, changes.SetDomain | changes.SwitchSetting),) * 2
 
 
 def _predict_new_member(change: Change, size: int) -> int:
     """Return the number of a member for which the change launches an instance, if it launches any."""
     if isinstance(change, changes.Resize):
         return change.compute_size(size)
+    if isinstance(change, changes.RequestReplacement | changes.SwapSubnets):
+        return 1
     return change.number if isinstance(change, changes.Replace) and change.number else size

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
+from playground.faults.histories.schedules import fire_schedules
 from playground.faults.rows.invocations import THROTTLED_INVOCATIONS
 from playground.faults.rows.member_failures import DOWNTIME_SECONDS
 from playground.faults.world import FaultWorld
@@ -190,6 +191,21 @@ class FailInstallation:
 
 
 @dataclass(frozen=True)
+class FireSchedules:
+    """All schedules fire while the provider function is at ``point``. This must not disturb the update."""
+
+    point: str
+
+    def __str__(self) -> str:
+        return f"the schedules fire {self.point}"
+
+    def run_update(self, world: FaultWorld, start_update: StartUpdate) -> bool:
+        """Run the update with the schedules, and return False, because they are no fault."""
+        _run_update_and_strike_at(world, start_update, self.point, "pause", lambda: fire_schedules(world))
+        return False
+
+
+@dataclass(frozen=True)
 class RemoveMemberByHand:
     """Before the update, somebody removes the last member with etcdctl, and runs ``etcd-resize repair``."""
 
@@ -215,5 +231,6 @@ Injection = (
     | FailProxy
     | BreakMachine
     | FailInstallation
+    | FireSchedules
     | RemoveMemberByHand
 )

@@ -5,15 +5,18 @@ from __future__ import annotations
 import time
 import traceback
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
+from functools import partial
 
 from playground.faults import checks
 from playground.faults.histories import changes, injections
 from playground.faults.histories.advice import follow_advice
 from playground.faults.histories.generation import History, Step
+from playground.faults.histories.schedules import start_update_and_fire_schedules
 from playground.faults.runner import WRITE_PAUSE_SECONDS
 from playground.faults.world import FaultWorld
+from playground.load.client_bundle import get_bucket_name
 from playground.load.write_stream import WriteStream
 from playground.load.writer import WriterTiming
 
@@ -21,6 +24,8 @@ TIMEOUT_SECONDS = 40
 """The TimeoutSeconds of the stacks. It is longer than in the table, because an upgrade launches up to five machines."""
 MIN_REDUNDANT_SIZE = 3
 """A smaller cluster loses its quorum with any machine."""
+DESCRIPTION_DELAY_SECONDS = 10
+"""How outdated the awkward CloudFormation's descriptions are. This is shorter than the time in which checks settle."""
 
 
 @dataclass(frozen=True)
@@ -57,14 +62,12 @@ class HistoryRunner:
     def run(self, history: History) -> HistoryResult:
         """Run the history, and return its result. An exception counts as a problem. The stack is not cleaned up."""
         world, started_at = self._world, time.monotonic()
+        awkwardness = world.inject_fault("eventual-consistency", str(DESCRIPTION_DELAY_SECONDS))
         try:
-            with closing(self._stream):
-                self._create_stack(history)
-                for step in history.steps:
-                    if not world.problems:
-                        self._run_step(step)
-            if not world.problems:
-                self._delete_stack(history)
+            with awkwardness if history.is_awkward else nullcontext():
+                self._run_steps(history)
+                if not world.problems:
+                    self._delete_stack(history)
         except Exception as error:  # noqa: BLE001 - a history that raises counts as failed
             frame = traceback.extract_tb(error.__traceback__)[-1]
             world.problems.append(f"{type(error).__name__}: {error} ({frame.name}, line {frame.lineno})")
@@ -84,16 +87,28 @@ class HistoryRunner:
     def _log_detail(self, line: str) -> None:
         self._log(f"    {line}")
 
+    def _run_steps(self, history: History) -> None:
+        with closing(self._stream):
+            self._create_stack(history)
+            for number, step in enumerate(history.steps, 1):
+                is_last = number == len(history.steps)
+                if not self._world.problems:
+                    self._run_step(step, repairs=not (is_last and history.is_deleted_unrepaired))
+
     def _create_stack(self, history: History) -> None:
         world = self._world
         self._log(history.creation_text)
         version = world.playground.format_etcd_version_parameter(history.version)
-        world.resize(history.size, EtcdVersion=version, TimeoutSeconds=str(TIMEOUT_SECONDS))
+        parameters = history.creation_parameters | {
+            "EtcdVersion": version,
+            "TimeoutSeconds": str(TIMEOUT_SECONDS),
+        }
+        world.resize(history.size, **parameters)
         self._names = world.playground.get_dns_endpoints(world.stack)
         self._stream.start()
 
-    def _run_step(self, step: Step) -> None:
-        """Run the step's update, follow the advice of ``status``, and check the stack before and after that."""
+    def _run_step(self, step: Step, *, repairs: bool) -> None:
+        """Run the step's update, and check the stack. With ``repairs``, follow the advice, and check it again."""
         world, ledger = self._world, self._stream.ledger
         self._step_count += 1
         self._log(str(step))
@@ -108,18 +123,16 @@ class HistoryRunner:
             self._names = ()
         has_struck = self._run_update(step, parameters)
         smallest_size = min(initial_size, int(parameters.get("ClusterSize", initial_size)))
-        is_outage = (
-            has_struck
-            and isinstance(step.injection, injections.BreakMachine)
-            and smallest_size < MIN_REDUNDANT_SIZE
-        )
+        breaks_machine = has_struck and isinstance(step.injection, injections.BreakMachine)
+        # A change of the certificate authorities restarts each member.
+        is_outage = (breaks_machine or "TlsAuthorities" in parameters) and smallest_size < MIN_REDUNDANT_SIZE
         # The advice could hide the damage, so clients must be able to find the cluster before anybody follows it.
         if not is_outage or world.has_quorum():
             world.run_health_check()
             checks.check_names(world)
-        if not world.problems:
+        if repairs and not world.problems:
             follow_advice(world, self._log_detail)
-        if not world.problems:
+        if repairs and not world.problems:
             checks.check_members_and_machines(world)
             checks.check_names(world)
             self._names = world.playground.get_dns_endpoints(world.stack)
@@ -134,10 +147,11 @@ class HistoryRunner:
         An update must complete unless a fault strikes it, or its domain is mistyped. A rollback must say why.
         """
         world = self._world
-
-        def start_update() -> None:
-            world.playground.start_stack_update(world.stack, parameters)
-
+        start_update: injections.StartUpdate = partial(
+            world.playground.start_stack_update, world.stack, parameters
+        )
+        if step.fires_schedules:
+            start_update = partial(start_update_and_fire_schedules, world, start_update)
         if step.injection:
             has_struck = step.injection.run_update(world, start_update)
         else:
@@ -146,7 +160,8 @@ class HistoryRunner:
         status, reason = world.wait_for_stack_operation(), world.failure_reason
         world.reset_control_files()
         self._fault_count += has_struck
-        remark = " (the fault did not strike)" if step.injection and not has_struck else ""
+        is_fault = step.injection and not isinstance(step.injection, injections.FireSchedules)
+        remark = " (the fault did not strike)" if is_fault and not has_struck else ""
         self._log_detail(f"{status}{remark}{f': {reason}' if reason else ''}")
         if not has_struck and changes.SetDomain("mistyped") not in step.changes:
             world.expect_stack_status("UPDATE_COMPLETE")
@@ -155,19 +170,44 @@ class HistoryRunner:
         return has_struck
 
     def _delete_stack(self, history: History) -> None:
-        """Delete the stack, and check that nothing remains.
+        """Delete the stack, and check that nothing remains but a last snapshot, if the cluster had a quorum.
 
-        A deletion that fails has reported what it has left. It is then finished as the manual says.
+        A deletion that fails has reported what it has left. It is then finished as the manual says. The command may
+        refuse to delete an unrepaired stack, but must then change nothing, and must work after the advised repair.
         """
         world = self._world
         self._log(history.deletion_text)
-        if history.deleted_by == "etcd-resize":
-            world.run_shell_line(f"etcd-resize --stack {world.stack} delete")
-        else:
-            world.try_delete()
-        self._log_detail(f"{world.status}{f': {world.failure_reason}' if world.exists else ''}")
+        bucket = get_bucket_name(world.playground, world.stack)
+        snapshots, had_quorum = self._list_snapshots(bucket), world.has_quorum()
+        machine_count = len(world.machines)
+        self._try_to_delete_stack(history)
+        if history.is_deleted_unrepaired and not world.status.startswith("DELETE_"):
+            world.expect(len(world.machines) == machine_count, "a refused deletion has terminated instances")
+            follow_advice(world, self._log_detail)
+            snapshots, had_quorum = self._list_snapshots(bucket), True
+            self._try_to_delete_stack(history)
+        if had_quorum and not self._list_snapshots(bucket) - snapshots:
+            world.expect(
+                world.has_quorum(), "the deletion has ended a working cluster without a last snapshot"
+            )
         if world.status == "DELETE_FAILED":
             world.finish_failed_deletion()
         world.expect_stack_status("DELETE_COMPLETE")
         checks.check_members_and_machines(world)
         checks.check_names(world)
+
+    def _try_to_delete_stack(self, history: History) -> None:
+        """Delete the stack in the way that the history names, and wait until that has ended or is refused."""
+        world = self._world
+        if history.deleted_by == "etcd-resize":
+            world.run_shell_line(f"etcd-resize --stack {world.stack} delete")
+        else:
+            world.try_delete()
+        self._log_detail(f"{world.status}{f': {world.failure_reason}' if world.exists else ''}")
+
+    def _list_snapshots(self, bucket: str) -> set[str]:
+        pages = self._world.playground.client("s3").get_paginator("list_objects_v2")
+        keys = pages.paginate(Bucket=bucket, Prefix=f"{self._world.stack}/snapshots/").search(
+            "Contents[].Key"
+        )
+        return {key for key in keys if key}

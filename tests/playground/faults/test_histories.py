@@ -41,4 +41,6 @@ def test_a_generated_history_passes_all_checks(tmp_path: Path) -> None:
     assert history["steps"] == 4
     assert history["faults"] >= 2
     assert history["acked"] > 0
+    assert "awkward" in history["transcript"][0]
+    assert any("the schedules fire" in line for line in history["transcript"])
     assert any("Next: " in line for line in history["transcript"])

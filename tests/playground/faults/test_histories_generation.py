@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import get_args
 
 import pytest
@@ -9,9 +10,12 @@ import pytest
 from playground.faults.histories import changes, injections
 from playground.faults.histories.__main__ import format_failure, iter_histories, parse_arguments
 from playground.faults.histories.generation import Step, generate_history
+from playground.faults.histories.parameters import EXCUSED_IN_HISTORIES, SETTING_VALUES
 from playground.faults.histories.runner import HistoryResult
+from tests.support.checkout.templates import TEMPLATE
 
-STEPS = [step for seed in range(300) for step in generate_history(seed).steps]
+HISTORIES = [generate_history(seed) for seed in range(3000)]
+STEPS = [step for history in HISTORIES for step in history.steps]
 
 
 def test_a_seed_always_gives_the_same_history() -> None:
@@ -23,16 +27,46 @@ def test_each_kind_of_change_and_of_fault_is_drawn() -> None:
     assert {type(step.injection) for step in STEPS} == {*get_args(injections.Injection), type(None)}
 
 
+def test_each_parameter_of_the_template_is_either_drawn_or_excused() -> None:
+    drawn = {name for step in STEPS for change in step.changes for name in change.parameter_names}
+    assert (
+        drawn | HISTORIES[0].creation_parameters.keys()
+        == TEMPLATE["Parameters"].keys() - EXCUSED_IN_HISTORIES.keys()
+    ), "add the parameter to playground/faults/histories/parameters.py"
+    assert EXCUSED_IN_HISTORIES.keys() <= TEMPLATE["Parameters"].keys()
+
+
+def test_an_update_changes_up_to_three_parameters() -> None:
+    assert {sum(len(change.parameter_names) for change in step.changes) for step in STEPS} == {1, 2, 3}
+
+
+@pytest.mark.parametrize("name", SETTING_VALUES)
+def test_the_template_allows_the_values_of_a_setting(name: str) -> None:
+    declaration = TEMPLATE["Parameters"][name]
+    for value in SETTING_VALUES[name]:
+        assert value in map(str, declaration.get("AllowedValues", [value]))
+        assert re.fullmatch(declaration.get("AllowedPattern", ".*"), value)
+        if "MinValue" in declaration:
+            assert declaration["MinValue"] <= int(value) <= declaration["MaxValue"]
+
+
+@pytest.mark.parametrize("option", ["tls", "is_awkward", "is_deleted_unrepaired"])
+def test_histories_are_drawn_with_and_without_an_option(option: str) -> None:
+    assert {getattr(history, option) for history in HISTORIES} == {False, True}
+
+
 @pytest.mark.parametrize(
     "step",
     [
         Step((changes.SetDomain("mistyped"),)),
+        Step((changes.SetDomain("mistyped"),), fires_schedules=True),
+        Step((changes.Upgrade(), changes.SwitchSetting("ProtectMachines")), injections.LoseResponse()),
         Step((changes.Upgrade(),), injections.LoseResponse()),
-        Step((changes.SwitchSetting("MaxRequestBytes"),), injections.RemoveMemberByHand()),
+        Step((changes.SwitchSetting("ProtectMachines"),), injections.RemoveMemberByHand()),
     ],
     ids=str,
 )
-def test_the_steps_that_have_broken_dns_names_are_drawn(step: Step) -> None:
+def test_the_steps_that_have_found_faults_are_drawn(step: Step) -> None:
     assert step in STEPS
 
 
