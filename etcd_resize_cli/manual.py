@@ -40,6 +40,12 @@ MOVED_LINKS = {
 
 A page that has only moved to another folder needs no entry, because it is found by its file name.
 """
+MERGED_TOPICS = {
+    "cloud-init": "docs/reference/dialects.md#cloud-init",
+    "coreos-cloudinit": "docs/reference/dialects.md#coreos-cloudinit",
+    "ignition": "docs/reference/dialects.md#ignition",
+}
+"""The section that replaces each former page, by the topic of that page."""
 GROUP_TITLES = {
     "docs/incidents": "Incidents",
     "docs/guides": "Guides",
@@ -68,12 +74,15 @@ class Manual:
         """
         name, anchor = _follow_moved_link(topic.strip("()., "))
         stem = get_topic(name)
+        if stem in MERGED_TOPICS:
+            path, _, first_anchor = MERGED_TOPICS[stem].partition("#")
+            return path, anchor if extract_section(self.pages[path], anchor) else first_anchor
         for path in (name, self.topics.get(stem, "")):
             if path in self.pages:
                 return path, anchor
         if extract_section(self.pages[COMMANDS_PAGE], name):
             return COMMANDS_PAGE, name
-        similar = " or ".join(get_close_matches(stem, self.topics))
+        similar = " or ".join(get_close_matches(stem, [*self.topics, *MERGED_TOPICS]))
         suggestion = f" Do you mean {similar}?" if similar else ""
         raise CommandError(f"there is no topic {topic}.{suggestion} Run etcd-resize help to list all topics")
 

@@ -19,7 +19,7 @@ DOCUMENTATION_LINKS = {
     "AlarmTopicArn": "../incidents/README.md#alarms",
     "BaseUserData": "../guides/user-data.md",
     "CloudWatchMetrics": "costs.md",
-    "Dialect": "cloud-init.md",
+    "Dialect": "dialects.md",
     "Domain": "../guides/clients.md#dns-names",
     "EtcdUser": "../guides/etcd-auth.md",
     "EtcdVersion": "../guides/upgrading-etcd.md",

@@ -29,6 +29,9 @@ from tests.support.checkout.doc_pages import read_command_blocks
         ("etcd-resize help docs/patroni.md#the-safe-order", "# Patroni without a pause: the safe order"),
         ("etcd-resize help docs/operations.md#disk-full.", "# Disk full"),
         ("etcd-resize help tls#section-of-a-later-release", "# TLS"),
+        ("etcd-resize help ignition", "## Ignition"),
+        ("etcd-resize help docs/dialects/cloud-init.md#a-mirror", "### A mirror"),
+        ("etcd-resize help cloud-init#a-section-that-is-gone", "## cloud-init"),
         ("etcd-resize help repair", "## repair"),
     ],
 )

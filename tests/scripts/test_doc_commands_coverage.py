@@ -26,20 +26,19 @@ UNTESTED_COMMANDS = {
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
     "make test-unit": "it runs a part of make test",
-    "skopeo inspect": "it queries a container registry, which the tests cannot reach",
 }
 """The prefix of each command that no test runs, with the reason."""
 INLINE_COMMAND_PREFIXES = (
     *("make", "sam", "etcd-resize", "aws", "etcdctl", "python -m", ".venv/bin/python", "sh", "source"),
-    *("systemctl", "journalctl", "skopeo", "butane"),
+    *("systemctl", "journalctl", "butane"),
 )
 """The prefixes by which commands are recognized in running text."""
 TEST_SOURCES = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("*.py")]
 MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
 CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 
-(IGNITION_COMMANDS,) = read_command_blocks("docs/reference/ignition.md")["BaseUserData"]
-(COREOS_COMMANDS,) = read_command_blocks("docs/reference/coreos-cloudinit.md")["The dialect coreos-cloudinit"]
+(IGNITION_COMMANDS,) = read_command_blocks("docs/reference/dialects.md")["Your Ignition config"]
+(COREOS_COMMANDS,) = read_command_blocks("docs/reference/dialects.md")["coreos-cloudinit"]
 
 
 def is_section_read(page: str, section: str, sources: Iterable[str]) -> bool:

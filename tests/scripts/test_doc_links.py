@@ -104,7 +104,7 @@ def test_help_finds_each_section_that_an_earlier_release_names_even_in_a_comment
         link = f"{path}#{anchor}" if anchor else path
         new_path, new_anchor = MANUAL.resolve_topic(link)
         assert is_valid_link_target(ROOT / new_path, new_anchor), f"add {link} to MOVED_LINKS"
-        assert new_anchor == anchor or link in MOVED_LINKS
+        assert anchor in {"", new_anchor} or link in MOVED_LINKS
 
 
 def test_each_moved_link_is_one_that_a_release_prints() -> None:

@@ -73,6 +73,30 @@ OTHER_FOREIGN_ARNS = (
 )
 CREATIONS = {("ec2:runinstances", "instance"), ("ec2:createsecuritygroup", "security-group")}
 """The actions that IAM checks on a resource of this type only when they create it."""
+UNRESTRICTED_ACTIONS = {
+    # A zone's ARN has a random ID, and IAM ignores its tags. CloudFormation uses these actions only on a stack's own
+    # zones, because the operators' policies deny the import of a resource.
+    "Hosted zones": {
+        *("route53:AssociateVPCWithHostedZone", "route53:DisassociateVPCFromHostedZone"),
+        *("route53:ChangeTagsForResource", "route53:UpdateHostedZoneComment", "route53:DeleteHostedZone"),
+    },
+    # Without tags, they look like a stack's own resources while these are being created.
+    "Security groups, network interfaces and volumes": {
+        *("ec2:AuthorizeSecurityGroupIngress", "ec2:AuthorizeSecurityGroupEgress"),
+        *("ec2:RevokeSecurityGroupIngress", "ec2:RevokeSecurityGroupEgress"),
+        *("ec2:UpdateSecurityGroupRuleDescriptionsIngress", "ec2:ModifyNetworkInterfaceAttribute"),
+        *("ec2:AssignPrivateIpAddresses", "ec2:UnassignPrivateIpAddresses"),
+        *("ec2:CreateNetworkInterface", "ec2:DeleteNetworkInterface", "ec2:CreateTags", "ec2:RunInstances"),
+    },
+    # All clusters in a VPC share one endpoint.
+    "VPC endpoints": {
+        *("ec2:CreateVpcEndpoint", "ec2:ModifyVpcEndpoint", "ec2:DeleteVpcEndpoints"),
+        *("ec2:CreateTags", "ec2:DeleteTags"),
+    },
+    # The account decides which key encrypts new volumes.
+    "Images and EBS snapshots": {"kms:CreateGrant"},
+}
+"""The actions that reach beyond the prefix, by the row of security.md that tells users about them."""
 METADATA_ACTIONS = {
     *("cloudformation:describestacks", "cloudformation:gettemplatesummary", "kms:describekey"),
     *(
@@ -237,7 +261,7 @@ def test_resources_without_tags_are_protected_unless_they_are_parts_of_the_netwo
     assert reached <= (exceptions if principal in {"role", "functions"} else set()), allowed
 
 
-def test_security_page_lists_exactly_what_iam_cannot_restrict() -> None:
+def test_security_page_discloses_everything_that_iam_cannot_restrict() -> None:
     page = (ROOT / "docs/reference/security.md").read_text(encoding="utf-8")
     section = page.partition("### What IAM cannot restrict")[2].partition("\n## ")[0]
     allowed = {
@@ -246,7 +270,9 @@ def test_security_page_lists_exactly_what_iam_cannot_restrict() -> None:
     assert is_allowed(
         get_statements("role"), "kms:CreateGrant", KEY, {"kms:ViaService": "ec2.eu-west-1.amazonaws.com"}
     )
-    assert {*re.findall(r"`(\w+:\w+)`", section.lower())} == allowed - METADATA_ACTIONS | {"kms:creategrant"}
+    disclosed = {action.lower() for actions in UNRESTRICTED_ACTIONS.values() for action in actions}
+    assert disclosed == allowed - METADATA_ACTIONS | {"kms:creategrant"}
+    assert UNRESTRICTED_ACTIONS.keys() <= {*re.findall(r"(?m)^\| (.+?) \|", section)}
 
 
 def test_the_same_requests_get_through_the_default_role() -> None:

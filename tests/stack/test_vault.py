@@ -18,8 +18,8 @@ from tests.support.processes.vault import Vault
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(1200)]
 
-REPLACE_ONE_COMMANDS, REPLACE_ALL_COMMANDS = read_command_blocks("docs/guides/replacing.md")[
-    "Programs that ask etcd for its members"
+REPLACE_ONE_COMMANDS, REPLACE_ALL_COMMANDS = read_command_blocks("docs/reference/earlier-releases.md")[
+    "No advertised name"
 ]
 LAST_RELEASE_WITHOUT_NAMES = "0.9.0"
 WARNING = "advertise no DNS name"
