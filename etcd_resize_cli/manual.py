@@ -43,9 +43,15 @@ A page that has only moved to another folder needs no entry, because it is found
 MERGED_TOPICS = {
     "cloud-init": "docs/reference/dialects.md#cloud-init",
     "coreos-cloudinit": "docs/reference/dialects.md#coreos-cloudinit",
+    "existing-cluster": "docs/guides/migrating.md#add-members-to-an-existing-cluster",
     "ignition": "docs/reference/dialects.md#ignition",
+    "pipelines": "docs/guides/deployment-tools.md#deploy-from-a-pipeline",
+    "terraform": "docs/guides/deployment-tools.md#terraform",
 }
-"""The section that replaces each former page, by the topic of that page."""
+"""The section that replaces each former page, by the topic of that page.
+
+If users may still open such a page in a clone, its file remains, and has only links. ``help`` ignores that file.
+"""
 GROUP_TITLES = {
     "docs/incidents": "Incidents",
     "docs/guides": "Guides",
@@ -116,7 +122,8 @@ def load_manual() -> Manual:
     package = Path(__file__).parent
     root = package / "pages" if (package / "pages").exists() else package.parent
     files = sorted(file for pattern in PAGE_GLOBS for file in root.glob(pattern))
-    return Manual({file.relative_to(root).as_posix(): file.read_text(encoding="utf-8") for file in files})
+    paths = (file.relative_to(root).as_posix() for file in files if file.stem not in MERGED_TOPICS)
+    return Manual({path: (root / path).read_text(encoding="utf-8") for path in paths})
 
 
 def get_topic(path: str) -> str:

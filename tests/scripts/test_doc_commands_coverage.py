@@ -26,6 +26,9 @@ UNTESTED_COMMANDS = {
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
     "make test-unit": "it runs a part of make test",
+    "sam deploy --express": "the playground has no express mode",
+    "sam deploy --guided": "the pages only warn against it",
+    "sam sync": "the pages only warn against it",
 }
 """The prefix of each command that no test runs, with the reason."""
 INLINE_COMMAND_PREFIXES = (

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.manual import MOVED_LINKS, load_manual
+from etcd_resize_cli.manual import GROUP_TITLES, MOVED_LINKS, get_topic, load_manual
 from playground.host.tools import ROOT
 from scripts.interface import files
 from tests.support.checkout import doc_pages
@@ -105,6 +105,20 @@ def test_help_finds_each_section_that_an_earlier_release_names_even_in_a_comment
         new_path, new_anchor = MANUAL.resolve_topic(link)
         assert is_valid_link_target(ROOT / new_path, new_anchor), f"add {link} to MOVED_LINKS"
         assert anchor in {"", new_anchor} or link in MOVED_LINKS
+
+
+@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
+def test_each_printed_link_into_a_folder_of_the_manual_can_be_opened_in_a_clone(archive: Path) -> None:
+    links = {link for link in list_printed_links(archive) if posixpath.dirname(link[0]) in GROUP_TITLES}
+    assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
+
+
+def test_help_accepts_each_topic_of_the_last_release() -> None:
+    release = files.read_archive_files(files.list_release_archives()[-1])
+    topics = {get_topic(path) for path in release if path.endswith(".md")}
+    assert "lost-quorum" in topics
+    for path, anchor in map(MANUAL.resolve_topic, topics):
+        assert is_valid_link_target(ROOT / path, anchor)
 
 
 def test_each_moved_link_is_one_that_a_release_prints() -> None:

@@ -1,4 +1,4 @@
-"""Check the workflow for GitHub Actions in the guide on pipelines. tests/stack/test_pipeline.py runs its commands."""
+"""Check the workflow for GitHub Actions in the examples. tests/stack/test_pipeline.py runs its commands."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from playground.host.tools import TOOLS_DIR
-from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from playground.host.tools import ROOT, TOOLS_DIR
+from tests.support.checkout.doc_pages import read_command_blocks
 
-PAGE = read_command_blocks("docs/guides/pipelines.md")
-(WORKFLOW,) = read_code_samples("docs/guides/pipelines.md", "yaml")
+PAGE = read_command_blocks("docs/guides/deployment-tools.md")
+WORKFLOW = (ROOT / "examples/github-actions.yml").read_text(encoding="utf-8")
 
 
 def test_workflow_has_the_commands_of_the_guide() -> None:

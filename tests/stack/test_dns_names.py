@@ -30,7 +30,7 @@ from tests.support.stacks.permissions import Role
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
 
-(LOOKUP_COMMANDS,) = read_command_blocks("docs/guides/playground.md")["Network and DNS"]
+(LOOKUP_COMMANDS,) = read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"]
 (DISCOVERY_SRV_COMMAND,) = read_commands_inline("docs/guides/clients.md", "etcdctl --discovery-srv")
 DOMAIN = "named.internal"
 DNS_NAMES = (DOMAIN, *(f"named-{number}.{DOMAIN}" for number in (1, 2, 3)))

@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/guides/existing-cluster.md")
+PAGE = read_command_blocks("docs/guides/migrating.md")
 (JOIN_COMMANDS,) = PAGE["Add members to an existing cluster"]
 (JOIN_TLS_COMMANDS,) = PAGE["With TLS"]
 (ADD_ONE_MEMBER_COMMANDS,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
@@ -120,7 +120,7 @@ def adapt_commands(lines: Sequence[str]) -> list[str]:
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """The test runs the commands of docs/guides/existing-cluster.md."""
+    """The test runs the commands of docs/guides/migrating.md."""
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     world = new_world(playground, "moved")

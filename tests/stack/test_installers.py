@@ -32,7 +32,7 @@ from tests.support.processes.installers import (
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
-PAGE = read_command_blocks("docs/guides/existing-cluster.md")
+PAGE = read_command_blocks("docs/guides/migrating.md")
 (IMPORT_CRL_COMMANDS,) = PAGE["Import the revocation list"]
 (SNAPSHOT_COMMANDS,) = PAGE["Migrate through a snapshot"]
 

@@ -14,7 +14,7 @@ from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(300)]
 
-(OTHER_VPC_COMMANDS,) = read_command_blocks("docs/guides/clients.md")["Clients in another VPC"]
+(OTHER_VPC_COMMANDS,) = read_command_blocks("docs/guides/networks.md")["Clients in another VPC"]
 
 
 def test_update_keeps_dns_and_client_access_for_another_vpc(

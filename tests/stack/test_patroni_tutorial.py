@@ -27,9 +27,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(2400)]
 TUTORIAL = Layout("Patroni tutorial", "3.4.23", options={"enable-v2": "true"})
 TUTORIAL_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 VERSION_3_5, VERSION_3_6 = tools.SUPPORTED_ETCD_VERSIONS[:2]
-(JOIN_COMMANDS,) = read_command_blocks("docs/guides/existing-cluster.md")[
-    "Add members to an existing cluster"
-]
+(JOIN_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["Add members to an existing cluster"]
 (ADOPT_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
 PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/guides/patroni.md")[
     "Switch from the v2 API to v3"

@@ -22,11 +22,11 @@ from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
-PAGE = read_command_blocks("docs/guides/pipelines.md")
+PAGE = read_command_blocks("docs/guides/deployment-tools.md")
 (PREVIEW_COMMANDS,), (DEPLOY_COMMANDS,) = PAGE["Preview a change"], PAGE["Deploy and wait for health"]
 (RESIZE_COMMANDS,) = PAGE["Change the cluster by hand"]
 (ROLE_COMMANDS,), (SAVE_COMMANDS,) = PAGE["Create the role and the policy"], PAGE["Describe the environments"]
-(SAMPLE,) = read_code_samples("docs/guides/pipelines.md", "toml")
+(SAMPLE,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
 PIPELINE_ROLE = "pipeline"
 
 

@@ -49,6 +49,7 @@ PAGE = {
     **read_command_blocks("docs/incidents/zone-outage.md"),
     **read_command_blocks("docs/guides/monitoring.md"),
     **read_command_blocks("docs/guides/production.md"),
+    "Stop an instance": read_command_blocks("docs/incidents/manual-repair.md")["Stop an instance"],
     **read_command_blocks("docs/guides/snapshots.md"),
     "Set up etcdctl": read_command_blocks("docs/guides/clients.md")["Set up etcdctl"],
     "Replace dead members automatically": read_command_blocks("docs/guides/replacing.md")[

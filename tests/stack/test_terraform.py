@@ -1,4 +1,4 @@
-"""Test docs/guides/terraform.md with the real Terraform or OpenTofu and the real AWS provider."""
+"""Test docs/guides/deployment-tools.md with the real Terraform or OpenTofu and the real AWS provider."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.support.processes.terraform import Terraform
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1500)]
 
-((ROLE_COMMAND, GENERATE_COMMAND, _, APPLY_COMMAND),) = read_command_blocks("docs/guides/terraform.md")[
-    "Create or import a cluster"
-]
-(DOCUMENTED_CONFIGURATION,) = read_code_samples("docs/guides/terraform.md", "hcl")
-(DESTROY_COMMAND,) = read_commands_inline("docs/guides/terraform.md", "terraform destroy")
+((ROLE_COMMAND, GENERATE_COMMAND, _, APPLY_COMMAND),) = read_command_blocks(
+    "docs/guides/deployment-tools.md"
+)["Create or import a cluster"]
+(DOCUMENTED_CONFIGURATION,) = read_code_samples("docs/guides/deployment-tools.md", "hcl")
+(DESTROY_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "terraform destroy")
 (LIST_COMMANDS,) = read_command_blocks("docs/guides/monitoring.md")["List all clusters"]
 PROVIDER_BLOCK = 'provider "aws" {\n  skip_metadata_api_check = true\n}\n'
 """The provider gets its region and endpoint from the playground's environment variables."""

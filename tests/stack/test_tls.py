@@ -43,7 +43,7 @@ FORGED_ADDRESS = f"{TESTS_NETWORK}.220.11"
 PAGE = read_command_blocks("docs/guides/tls.md")
 (CLIENT_BUNDLE_COMMANDS,) = PAGE["Client certificate"]
 CA_ROTATION_STEPS = PAGE["Change the certificate authority"]
-(JOIN_COMMANDS,) = read_command_blocks("docs/guides/existing-cluster.md")["With TLS"]
+(JOIN_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["With TLS"]
 
 
 def list_serials(crl: x509.CertificateRevocationList) -> set[str]:

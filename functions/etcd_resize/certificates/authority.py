@@ -379,7 +379,7 @@ class CertificateAuthority:
         return (
             f"clients on Python 3.13 or later refuse the members, because the certificate authority lacks"
             f" {', '.join(missing_extensions)}: issue its certificate again with the same key,"
-            " see docs/guides/existing-cluster.md"
+            " see docs/guides/migrating.md#clients-on-python-313"
         )
 
     def build_signed_ca_bundle(self) -> str:
@@ -495,7 +495,7 @@ class CertificateAuthority:
         except InvalidRequest as problem:
             raise Refused(
                 f"the certificate authority at {location} cannot be used: {problem}",
-                "see docs/guides/existing-cluster.md#with-tls",
+                "see docs/guides/migrating.md#with-tls",
             ) from problem
 
     def _issue_function_and_client_certificates(self) -> dict[str, str]:
@@ -541,7 +541,7 @@ def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]
     if not isinstance(document, Mapping):
         raise Refused(
             f"the certificate authority at {location} cannot be used: it is not a JSON object",
-            "copy an earlier version of this object over it in S3, or see docs/guides/existing-cluster.md#with-tls",
+            "copy an earlier version of this object over it in S3, or see docs/guides/migrating.md#with-tls",
         )
     return document
 

@@ -19,7 +19,7 @@ from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import compute_min_volume_gib
 
 SNAPSHOT_REMEDY = (
-    "create the stack from a snapshot instead, see docs/guides/existing-cluster.md#migrate-through-a-snapshot"
+    "create the stack from a snapshot instead, see docs/guides/migrating.md#migrate-through-a-snapshot"
 )
 _UNREADABLE_PARAMETERS = (
     "HeartbeatMilliseconds",

@@ -45,7 +45,7 @@ from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(600)]
 
 TIMEOUT_SECONDS = 60.0
-(SHELL_COMMANDS,) = read_command_blocks("docs/guides/playground.md")["Open a shell on a machine"]
+(SHELL_COMMANDS,) = read_command_blocks("docs/contributing/test-environments.md")["Open a shell on a machine"]
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -378,7 +378,7 @@ def test_an_instance_is_a_container(cloud: StackClient, of_stack: Machine) -> No
 
 @pytest.mark.stack
 def test_the_shell_runs_a_command_on_a_machine(cloud: StackClient, of_stack: Machine) -> None:
-    """Both commands of docs/guides/playground.md are run: one opens a shell, and the other runs a single command."""
+    """Both documented commands are run: one opens a shell, and the other runs a single command."""
     base_command = [
         sys.executable,
         "-m",

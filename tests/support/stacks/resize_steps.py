@@ -9,7 +9,7 @@ from etcd_resize.handlers.network import HANDLERS
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines.containers import CLOUD_INIT_SEED_DIR
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.machines.containers import compute_boot_timeout
 from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
@@ -22,6 +22,7 @@ A new member may lose its first announcement while it applies the leader's snaps
 respond, and logs ``failed to publish local member``.
 """
 (RESIZE_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["sam"]
+SAM_DELETE_COMMANDS = read_commands_inline("docs/guides/deployment-tools.md", "sam delete")
 
 
 def create_and_verify(world: World, version: str, **parameters: str) -> None:
@@ -121,7 +122,7 @@ def shrink_and_verify(world: World, initial_machines: dict[str, tuple[str, str, 
 def delete_and_verify(world: World, desk: DocShell) -> None:
     bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
     event_count, uploads = len(world.event_summaries), list_uploaded_objects(world.playground)
-    desk.run_commands(["sam delete"], answers="y\n" * 3)
+    desk.run_commands(SAM_DELETE_COMMANDS, answers="y\n" * 3)
     assert list_uploaded_objects(world.playground) == uploads, "other stacks may use these files"
     assert world.event_summaries[event_count:] == [
         "Delete Cluster",

@@ -236,5 +236,5 @@ def test_authority_rejected_by_strict_clients_causes_warning_and_documented_fix_
     warnings = world.send_settings_event()["Warnings"]
     assert f"lacks {flaw}:" in warnings if flaw else "Python 3.13" not in warnings
 
-    (correct,) = read_command_blocks("docs/guides/existing-cluster.md")["Clients on Python 3.13"]
+    (correct,) = read_command_blocks("docs/guides/migrating.md")["Clients on Python 3.13"]
     assert run_script("\n".join([*correct, "openssl verify -x509_strict -CAfile ca-strict.pem member.pem"]))

@@ -50,7 +50,7 @@ def test_schedule_defragments_only_the_members_of_the_stack() -> None:
 
 
 def test_manual_advises_the_parameters_with_which_the_tests_join() -> None:
-    page = (ROOT / "docs/guides/existing-cluster.md").read_text()
+    page = (ROOT / "docs/guides/migrating.md").read_text()
     for layout in INSTALLERS:
         (cell,) = re.findall(rf"^\| {layout.name} \|([^|]*)", page, re.MULTILINE)
         assert dict(re.findall(r"(\w+)=(\w+)", cell)) == layout.parameters
