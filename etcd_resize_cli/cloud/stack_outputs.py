@@ -13,7 +13,7 @@ from typing import Any
 from etcd_resize.aws import find_instances, paginate, parse_stack_parameters
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.cloudformation.response import format_dns_endpoints
+from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import State, parse_stack_name
 from etcd_resize_cli.cloud import denials
@@ -118,14 +118,8 @@ class DerivedOutputs(Mapping[str, str]):
 
     def _find_endpoints(self) -> str:
         """Return the client URLs after the last reconciliation, with DNS names if clients can use them."""
-        state, domain = self._read_state(), self.get("Domain")
-        addresses = dict(state.response).get("Endpoints", "")
-        has_names = self._parameters.get("Tls") == "off" or all(
-            managed.launch_settings.get("Domain") == domain for managed in state.members
-        )
-        if addresses and domain and has_names and not state.dns_names_unresolvable:
-            return format_dns_endpoints(state, domain)
-        return addresses or ",".join(state.endpoints)
+        tls = self._parameters.get("Tls") != "off"
+        return derive_client_endpoints(self._read_state(), self.get("Domain", ""), tls=tls)
 
     def _find_member(self) -> str:
         """Return the name, the address and the instance of the member, in the format of the output ``Listed``."""

@@ -356,6 +356,15 @@ def format_dns_endpoints(state: State, domain: str) -> str:
     return ",".join(sorted(map(to_dns_url, urls)))  # Sorting keeps the text stable across replacements.
 
 
+def derive_client_endpoints(state: State, domain: str, *, tls: bool) -> str:
+    """Return the value of ``ClientEndpoints`` from the stored state, for use while CloudFormation omits the outputs."""
+    addresses = dict(state.response).get("Endpoints", "")
+    has_names = not tls or all(managed.launch_settings.get("Domain") == domain for managed in state.members)
+    if addresses and domain and has_names and not state.dns_names_unresolvable:
+        return format_dns_endpoints(state, domain)
+    return addresses or ",".join(state.endpoints)
+
+
 def format_address_warning(endpoints: str, remedy: str) -> str:
     """Return a warning if any of the comma-separated client URLs has an IP address, or otherwise an empty string.
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
+from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.maintenance.report.results import Observations, Topic
@@ -31,8 +32,10 @@ class NameCheck:
         """Start the check, unless the stack has no names for its clients, or may be changing them."""
         self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
         self._deadline = self._clock.monotonic() + TIMEOUT_SECONDS
+        domain, tls = stack.settings.domain, stack.settings.tls_settings is not None
+        endpoints = derive_client_endpoints(observed.state, domain, tls=tls)
         self._evidence = names.select_names_to_check(
-            observed.state, observed.deployed, stack.settings.domain, observed.now
+            observed.state, observed.deployed, domain, endpoints, observed.now
         )
         """The evidence so far. The background task replaces it after each step."""
         self._previous, self._failure, self._task = NameHistory(), "", None

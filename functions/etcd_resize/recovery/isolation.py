@@ -132,7 +132,7 @@ def _record_divergences(stack: Stack, state: State, divergences: Collection[Dive
     for _ in range(MAX_WRITE_ATTEMPTS):
         history = store.read_health_history(stack.prefix)
         if history.cluster_id != state.cluster_id:
-            history = HealthHistory(state.cluster_id)
+            history = HealthHistory(state.cluster_id, names=history.names)
         others = (entry for entry in history.divergences if entry.instance not in instances)
         if store.write_health_history(stack.prefix, replace(history, divergences=(*others, *divergences))):
             return

@@ -20,6 +20,7 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics
+from etcd_resize.model.certificate_fields import parse_certificate_expiry
 from etcd_resize.model.dns import DnsRecord
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.name_check import NameLookup
@@ -143,7 +144,7 @@ CAUSES: dict[str, tuple[Callable[[MonitoredNamedStack], object], str, str, str]]
         lambda world: world.zone.change_records([build_record(DOMAIN, OTHER_ADDRESS)]) and world.clock.sleep(20),
         WARNING, "that the stack has not created", "",
     ),
-    "dangling CNAME": (replace_record_with_cname, WARNING, f"does not resolve {MEMBER_NAMES[0]} (", ""),
+    "dangling CNAME": (replace_record_with_cname, WARNING, "has not created: delete that record", ""),
     "one wrong certificate": (lambda world: world.misname_certificates(2), WARNING, "certificate of etcd-2", REPAIR),
 }  # fmt: skip
 """For each cause: the function that brings it about, the verdict, a part of the evidence, and the next command."""
@@ -172,6 +173,26 @@ def test_cause_is_reported_with_its_evidence_right_after_the_creation(
     assert status.document["next"] == command
     assert all(finding["remedy"] for finding in status.document["diagnosis"])
     assert all(member["healthy"] for member in status.document["members"])
+
+
+def test_names_are_checked_while_a_failed_rollback_has_no_outputs(world: MonitoredNamedStack) -> None:
+    world.stacks.stack = replace(world.stacks.stack, status="UPDATE_ROLLBACK_FAILED", outputs={})
+    assert run_status(world).document["serves_new_clients"] is True
+    disassociate_zone(world)
+    run_status(world).assert_verdict(LOCKED_OUT)
+    world.change_state(dns_names_unresolvable=True)  # The omitted output has addresses.
+    assert run_status(world).document["serves_new_clients"] is None
+
+
+def test_expired_certificate_serves_no_new_client(world: MonitoredNamedStack) -> None:
+    expiry = parse_certificate_expiry(next(iter(world.machines.values())).certificate)
+    assert expiry
+    world.clock.now = expiry - 3600
+    assert run_status(world).document["serves_new_clients"] is True
+    world.clock.now = expiry + 3600
+    status = run_status(world)
+    assert (status.document["serves_new_clients"], status.alarm_metric) == (False, 1)
+    assert "certificate" in status.text
 
 
 @pytest.mark.parametrize("tls", ["on", "off"])
@@ -316,17 +337,12 @@ def raise_bug(*_: object) -> None:
         lambda world, _: set_status(world, "UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS"),
         lambda world, _: begin_event_behind_outdated_status(world),
         lambda world, _: world.send_settings_event(Domain="other.internal"),
-        lambda world, _: world.set_client_endpoints("https://10.0.0.2:2379"),
-        lambda world, _: world.set_client_endpoints(f"https://10.9.0.1:2379,https://{MEMBER_NAMES[0]}:2379"),
-        lambda world, _: world.set_client_endpoints(""),
-        lambda world, _: forget_that_names_have_resolved(world),
         lambda world, _: setattr(world.zone, "error_code", "Throttling"),
         lambda _, patch: patch.delitem(etcd_proxy.ROUTES, "resolve_names"),
         lambda world, patch: patch.setattr(world.zone, "list_records", raise_bug),
     ],
     ids=[
-        "update", "cleanup", "outdated status", "new settings", "addresses", "some addresses", "no outputs",
-        "never resolved", "Route 53 fails", "older proxy function", "bug",
+        "update", "cleanup", "outdated status", "new settings", "Route 53 fails", "older proxy function", "bug",
     ],
 )  # fmt: skip
 def test_unknown_result_changes_no_headline_exit_status_or_alarm(
@@ -337,6 +353,25 @@ def test_unknown_result_changes_no_headline_exit_status_or_alarm(
     status = run_status(world)
     status.assert_verdict(FINE)
     assert (status.document["serves_new_clients"], status.alarm_metric) == (None, None)
+
+
+@pytest.mark.parametrize(
+    "exempt",
+    [
+        lambda world: world.set_client_endpoints("https://10.0.0.2:2379"),
+        lambda world: world.set_client_endpoints(f"https://10.9.0.1:2379,https://{MEMBER_NAMES[0]}:2379"),
+        forget_that_names_have_resolved,
+    ],
+    ids=["addresses", "some addresses", "never resolved"],
+)
+def test_stack_whose_names_cannot_be_judged_keeps_its_metric(
+    world: MonitoredNamedStack, exempt: Callable[[MonitoredNamedStack], object]
+) -> None:
+    disassociate_zone(world)
+    exempt(world)
+    status = run_status(world)
+    status.assert_verdict(FINE)
+    assert (status.document["serves_new_clients"], status.alarm_metric) == (None, 0)
 
 
 def test_names_that_a_deployment_has_never_resolved_stay_unknown() -> None:

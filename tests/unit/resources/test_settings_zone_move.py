@@ -92,6 +92,14 @@ def test_own_zone_stays_and_hides_the_names_until_a_foreign_record_is_deleted() 
     assert move_and_get_warnings(world) == "none"
 
 
+def test_own_zone_that_stays_is_refused_even_if_the_old_names_do_not_resolve() -> None:
+    world = create_stack()
+    world.route53.create_zone("ZNEW", PARENT)
+    world.zone.change_records([{"Name": f"ui.{DOMAIN}", "Type": "CNAME"}], world.zone.records.values())
+    world.clock.now += world.zone.pending_seconds
+    assert "keeps the stack from deleting it" in world.deploy(1, HostedZoneId="ZNEW").reason
+
+
 @pytest.mark.parametrize("users_zone", ["", "internal"], ids=["from own zone", "from a less specific zone"])
 def test_zone_behind_a_resolver_rule_is_accepted(users_zone: str) -> None:
     world = create_stack(users_zone)
@@ -99,6 +107,21 @@ def test_zone_behind_a_resolver_rule_is_accepted(users_zone: str) -> None:
     zone.is_forwarded = True
     assert "so associate it, unless a resolver rule" in move_and_get_warnings(world)
     assert zone.missed_names == []
+
+
+@pytest.mark.parametrize("is_forwarded", [True, False])
+def test_move_from_names_that_do_not_resolve_is_accepted_only_if_a_rule_leads_to_the_twin(
+    *, is_forwarded: bool
+) -> None:
+    world = create_stack(PARENT)
+    world.route53.create_zone("ZNEW", PARENT, is_associated=False).is_forwarded = is_forwarded
+    # The fake resolver prefers the first zone of a name, as the real one prefers a resolver rule.
+    world.route53.zones["ZOLD"] = world.route53.zones.pop("ZOLD")
+    world.resolves_domain = is_forwarded
+    if is_forwarded:
+        assert "unless a resolver rule" in move_and_get_warnings(world)
+    else:
+        assert "set HostedZoneId=ZOLD" in world.deploy(1, HostedZoneId="ZNEW").reason
 
 
 def test_associated_zone_is_refused_while_a_resolver_rule_leads_to_the_old_one() -> None:

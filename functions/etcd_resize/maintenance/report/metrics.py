@@ -134,11 +134,15 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
 
 
 def _has_dns_failed(report: HealthCheck) -> bool | None:
-    """Return whether the last publication has failed or no name serves a new client, or None if that is unknown."""
+    """Return whether the last publication has failed or no name serves a new client, or None if that is unknown.
+
+    A stack whose names the check can never judge, such as one with addresses in ``ClientEndpoints``, gets False.
+    """
     observed, serves_new_clients = report.observed, report.names.serves_new_clients
     if observed.dns_problem or serves_new_clients is False:
         return True
-    is_unknown = Topic.DNS in observed.unknown or (observed.state.dns_names and serves_new_clients is None)
+    is_applicable = observed.names.is_applicable if observed.names else bool(observed.state.dns_names)
+    is_unknown = Topic.DNS in observed.unknown or (is_applicable and serves_new_clients is None)
     return None if is_unknown else False
 
 

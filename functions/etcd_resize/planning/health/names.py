@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize.model.certificate_fields import find_uncovered_names
+from etcd_resize.model.certificate_fields import find_uncovered_names, parse_certificate_expiry
 from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
 from etcd_resize.model.membership import Identity, is_ip_address, parse_host
 from etcd_resize.model.name_check import ListedName, NameHistory, NameLookup
@@ -30,7 +30,7 @@ class NameEvidence:
 
     domain: str
     endpoint_names: tuple[str, ...] = ()
-    """The names in ``ClientEndpoints``. There are none if that output has an address, or is unknown."""
+    """The names in ``ClientEndpoints``. There are none if that output has an address."""
     history: NameHistory = field(default_factory=NameHistory)
     """The history, including this check. Its listed names are the current ones only if ``is_listed`` is true."""
     is_listed: bool = False
@@ -44,6 +44,11 @@ class NameEvidence:
     def names(self) -> tuple[str, ...]:
         """Return the names in ``ClientEndpoints``, and the cluster's name, which the members advertise."""
         return tuple(dict.fromkeys((*self.endpoint_names, self.domain)))
+
+    @property
+    def is_applicable(self) -> bool:
+        """Return whether the clients use names, and the functions are known to use the same name servers."""
+        return bool(self.endpoint_names) and self.history.resolved_domain == self.domain
 
 
 @dataclass(frozen=True)
@@ -68,9 +73,12 @@ class NameVerdict:
 
 
 def select_names_to_check(
-    state: State, deployed: StackDescription | None, domain: str, now: float
+    state: State, deployed: StackDescription | None, domain: str, derived_endpoints: str, now: float
 ) -> NameEvidence | None:
-    """Return the names to check, still without evidence, or None if the stack has none, or may be changing them."""
+    """Return the names to check, still without evidence, or None if the stack has none, or may be changing them.
+
+    ``derived_endpoints`` stands in for ``ClientEndpoints`` if the stack has no outputs, as after a failed rollback.
+    """
     if (
         not deployed
         or deployed.status.endswith("_IN_PROGRESS")
@@ -82,7 +90,7 @@ def select_names_to_check(
         return None
     if {member.domain for member in state.dns_names} != {domain}:
         return None
-    hosts = [parse_host(url) for url in deployed.outputs.get("ClientEndpoints", "").split(",")]
+    hosts = [parse_host(url) for url in deployed.outputs.get("ClientEndpoints", derived_endpoints).split(",")]
     if any(map(is_ip_address, hosts)):
         return NameEvidence(domain)
     # After a failed rollback, the output can have the names of another domain, or of members that have left.
@@ -184,7 +192,7 @@ def judge_names(
     certificate_text = "; ".join(
         f"the certificate of {member} is not valid for {', '.join(uncovered[member])}" for member in misnamed
     )
-    if not evidence.endpoint_names or evidence.history.resolved_domain != evidence.domain:
+    if not evidence.is_applicable:
         notice = Problem(
             "automatic", certificate_text, f"the hourly renewal or {REPAIR_COMMAND} corrects that"
         )
@@ -198,8 +206,13 @@ def judge_names(
     if misnamed:
         warnings.append(Problem("certificate", certificate_text, "renew the certificates", REPAIR_COMMAND))
     pem_by_address = {identity.address: pem for identity, pem in certificates.items()}
+    # The expiry has a finding of its own in the health report.
+    expired = {
+        address for address, pem in pem_by_address.items() if (parse_certificate_expiry(pem) or now) < now
+    }
+    unexpired = members.keys() - expired
     outcomes = {
-        _judge_name(name, addresses[name], members, pem_by_address, is_looked_up=name in evidence.lookups)
+        _judge_name(name, addresses[name], unexpired, pem_by_address, is_looked_up=name in evidence.lookups)
         for name in evidence.endpoint_names
     }
     return NameVerdict(
@@ -238,7 +251,7 @@ def _belongs_to(name: str, member: str, domain: str) -> bool:
 def _judge_name(
     name: str,
     addresses: Sequence[str] | None,
-    members: Mapping[str, str],
+    member_addresses: Collection[str],
     certificates: Mapping[str, str],
     *,
     is_looked_up: bool,
@@ -249,7 +262,7 @@ def _judge_name(
     usable = [
         address
         for address in addresses
-        if address in members and not find_uncovered_names(certificates.get(address, ""), [name])
+        if address in member_addresses and not find_uncovered_names(certificates.get(address, ""), [name])
     ]
     if not usable:
         return False
@@ -269,14 +282,30 @@ def _describe_missing_names(evidence: NameEvidence) -> Iterator[Problem]:
     elif missing:
         text = f"the hosted zone {zone} has no address for {', '.join(missing)}"
         yield Problem("dns-record", text, "write the records again", REPAIR_COMMAND)
-    if errors := {name: lookup.error for name, lookup in evidence.lookups.items() if not lookup.addresses}:
+    errors = {name: lookup.error for name, lookup in evidence.lookups.items() if not lookup.addresses}
+    for name in [*errors]:
+        if not evidence.history.listed[
+            name
+        ].addresses:  # An alias or a CNAME record has replaced the stack's.
+            yield _describe_foreign_record(f"the VPC does not resolve {name} ({errors.pop(name)})", zone)
+    if errors:
         yield Problem(
             "dns",
             f"the VPC does not resolve {', '.join(errors)} ({'; '.join(dict.fromkeys(errors.values()))}), although the"
             f" hosted zone {zone} has the records",
             "check that the zone is private and associated with the VPC, that the VPC has DNS support and DNS hostnames"
-            f" turned on, and that no more specific zone or resolver rule hides the names ({NAMES_HELP})",
+            f" turned on, and that no more specific zone or resolver rule hides the names. A resolver can remember"
+            f" a miss for up to 15 minutes after that ({NAMES_HELP})",
         )
+
+
+def _describe_foreign_record(symptom: str, zone: str) -> Problem:
+    """Return the problem of a name with a record that ``repair`` leaves alone, and that can block the stack's own."""
+    return Problem(
+        "dns",
+        f"{symptom}, and the name has a record in the hosted zone {zone} that the stack has not created",
+        f"delete that record unless another stack is adding this member, then run {REPAIR_COMMAND} ({NAMES_HELP})",
+    )
 
 
 def _describe_misdirected_name(
@@ -297,11 +326,7 @@ def _describe_misdirected_name(
         remedy = f"check whether the VPC asks another zone or a resolver rule for this name ({NAMES_HELP})"
         yield Problem("dns", f"{text} in the VPC, but not in the hosted zone {zone}", remedy)
     elif name in evidence.foreign_names:
-        yield Problem(
-            "dns",
-            f"{text}, and has a record in the hosted zone {zone} that the stack has not created",
-            f"delete that record unless another stack is adding this member, then run {REPAIR_COMMAND} ({NAMES_HELP})",
-        )
+        yield _describe_foreign_record(text, zone)
     else:
         yield Problem(
             "dns-record", f"{text} in the hosted zone {zone}", "correct the records", REPAIR_COMMAND

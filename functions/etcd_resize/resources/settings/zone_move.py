@@ -6,6 +6,7 @@ A lookup of the cluster's names proves nothing at this point, because the old zo
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import replace
 from secrets import token_hex
 
@@ -51,6 +52,12 @@ def check_zone_move(stack: Stack, state: State) -> str:
         problem = zone_move.find_competing_zone_problem(move)
         if move.old_zone_id and not problem:
             problem = _probe_target_zone(stack.services, move, min(state.addresses))
+        elif move.old_zone_id and not move.foreign_names:
+            # If the old names fail, a resolver rule may override the VPC's zones. Only a probe can show that.
+            # It cannot show whether the stack's own zone stays, because it lies beside that zone.
+            with suppress(Refused, Retryable):
+                if not stack.services.proxy.can_resolve(domain):
+                    problem = _probe_target_zone(stack.services, move, min(state.addresses)) and problem
     except (Refused, Retryable) as reason:
         return (
             f"it is unknown whether the VPC uses the zone {target_id} ({reason.problem.text}),"
