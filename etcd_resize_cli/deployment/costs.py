@@ -81,7 +81,7 @@ S3_GET_PRICE, S3_PUT_PRICE, S3_LIST_PRICE, KMS_DECRYPT_PRICE = (
 LOG_BYTE_PRICE = 0.50 / 10**9
 """The price of ingesting one byte into CloudWatch Logs."""
 
-GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 8, 1, 2
+GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 9, 1, 2
 """The number of requests of each type that one health report makes. A test verifies these numbers."""
 REPORT_BILLED_SECONDS = 1.0
 """The maximum duration that Lambda bills for one health report."""
