@@ -192,7 +192,8 @@ class ResizeStateMachine:
             self.deployer.delete_leftover_names()
             self.world.clock.sleep(3600)
             RunSchedule("renewal").strike(self.deployer)
-            if self._needs_repair():
+            # The design lists late settings as an open case. They can leave the replacement markers wrong.
+            if self.deployer.has_stored_late_settings or self._needs_repair():
                 return
             self._follow_advice()
             self.exceptions.clear()

@@ -134,15 +134,17 @@ def _compare_members(world: FakeStack, revision: Revision) -> Iterator[str]:
 def _compare_names(world: FakeStack, revision: Revision) -> Iterator[str]:
     """Compare the voters with the records in the zone that the VPC asks for the stack's domain.
 
-    A zone that the VPC does not use is compared all the same, because it may serve clients elsewhere.
+    A zone that the VPC does not use is compared all the same, because it may serve clients elsewhere. So is
+    the stack's zone if the update has warned that clients must use addresses.
     """
     if not revision.domain:
         return
     hosts = {*map(parse_host, revision.cluster_attributes["Endpoints"].split(","))}
     zone = world.route53.find_answering_zone(revision.domain)
-    if not world.route53.zones[revision.zone_id].is_associated:
+    has_addresses = all(map(is_ip_address, hosts))
+    if has_addresses or not world.route53.zones[revision.zone_id].is_associated:
         zone = world.route53.zones[revision.zone_id]
-    if all(map(is_ip_address, hosts)):
+    if has_addresses:
         assert revision.cluster_attributes["Warnings"] != "none", (
             "ClientEndpoints has addresses, without a warning"
         )
