@@ -629,6 +629,8 @@ Conditions:
 #   managed key were deleted before the stack, the function could not log.
 # CKV_AWS_173: The environment has names and sizes and no secret, and Lambda encrypts it with its own key.
 Resources:
+  # --- Two guards for sam, which are never created. They must stay first ----------------------------------------------
+
   # `sam delete` deletes the files that `sam deploy` has uploaded, although other stacks use them too. It looks for them in the
   # bucket of the first resource that names one. This resource names a bucket that cannot exist, so sam finds no files.
   Uploads:
@@ -647,6 +649,241 @@ Resources:
     Properties:
       ContentUri: run-sam-build-first
       CompatibleRuntimes: [python3.13]
+
+  # --- The settings. They are validated together before anything costs money, and stored for the functions ------------
+
+  Settings: # Its Ref never changes, so a changed setting updates no member.
+    Type: Custom::EtcdSettings
+    DependsOn: Inside # Through a reference alone, CloudFormation may go on while Lambda still attaches Inside to the VPC.
+    Properties:
+      ServiceToken: !GetAtt Provider.Arn
+      ServiceTimeout: 930
+      Release: 0.11.0 # A later update to an older release is rejected.
+      ClusterName: !Ref ClusterName
+      ClusterSize: !Ref ClusterSize
+      ExistingEndpoints: !Ref ExistingEndpoints
+      Tls: !Ref Tls
+      TlsAuthorities: !Ref TlsAuthorities
+      ExistingTlsBucketKey: !Ref ExistingTlsBucketKey
+      EtcdUser: !Ref EtcdUser
+      EtcdPasswordSecret: !Ref EtcdPasswordSecret
+      Domain: !If
+        - NamesTheCluster
+        - !If [HasDomain, !Ref Domain, !If [HasHostedZone, '', !Sub '${AWS::StackName}.internal']]
+        - ''
+      HostedZoneId: !Ref HostedZoneId
+      ImageId: !Ref ImageId
+      InstanceType: !Ref InstanceType
+      VolumeSize: !Ref VolumeSize
+      Dialect: !Ref Dialect
+      BaseUserData: !Ref BaseUserData
+      EtcdVersion: !Ref EtcdVersion
+      EtcdRelease: !Ref EtcdRelease
+      EtcdImage: !Ref EtcdImage
+      AutoCompactionMode: !Ref AutoCompactionMode
+      AutoCompactionRetention: !Ref AutoCompactionRetention
+      QuotaBackendBytes: !Ref QuotaBackendBytes
+      HeartbeatMilliseconds: !Ref HeartbeatMilliseconds
+      ElectionMilliseconds: !Ref ElectionMilliseconds
+      MaxRequestBytes: !Ref MaxRequestBytes
+      EtcdOptions: !Ref EtcdOptions
+      ClientCertAuth: !Ref ClientCertAuth
+      Prometheus: !If [HasPrometheus, 'on', 'off']
+      PublicAddresses: !If [HasPublicAddresses, 'on', 'off']
+      RestoreFrom: !Ref RestoreFrom
+      RestoreLeases: !Ref RestoreLeases
+      SnapshotCopyBucket: !Ref SnapshotCopyBucket
+      ProtectMachines: !Ref ProtectMachines
+      StabilizationSeconds: !Ref StabilizationSeconds
+      TimeoutSeconds: !Ref TimeoutSeconds
+      Replacements: !Join [' ', [!Ref Members, !Ref Replace1, !Ref Replace2, !Ref Replace3, !Ref Replace4, !Ref Replace5, !Ref Replace6, !Ref Replace7]]
+      AutomaticReplacement: !Ref AutomaticReplacement
+
+  # --- The members. Their instances boot concurrently -----------------------------------------------------------------
+
+  Member1:
+    Type: AWS::CloudFormation::Stack
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-1
+        Colour: !GetAtt Settings.Marker1
+        SubnetId: !Select [0, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names1
+        PublishWhen: voting
+
+  Member2:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast2
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-2
+        Colour: !GetAtt Settings.Marker2
+        SubnetId: !Select [1, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names2
+        PublishWhen: voting
+
+  Member3:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast3
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-3
+        Colour: !GetAtt Settings.Marker3
+        SubnetId: !Select [2, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names3
+        PublishWhen: voting
+
+  Member4:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast4
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-4
+        Colour: !GetAtt Settings.Marker4
+        SubnetId: !Select [3, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names4
+        PublishWhen: voting
+
+  Member5:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast5
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-5
+        Colour: !GetAtt Settings.Marker5
+        SubnetId: !Select [4, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names5
+        PublishWhen: voting
+
+  Member6:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast6
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-6
+        Colour: !GetAtt Settings.Marker6
+        SubnetId: !Select [5, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names6
+        PublishWhen: voting
+
+  Member7:
+    Type: AWS::CloudFormation::Stack
+    Condition: AtLeast7
+    DependsOn: MembersReachMembers # The rule must outlive all members.
+    Properties:
+      TemplateURL: member.yaml
+      Parameters:
+        Provider: !GetAtt Provider.Arn
+        Settings: !Ref Settings
+        ClusterName: !Ref ClusterName
+        MemberName: !Sub ${ClusterName}-7
+        Colour: !GetAtt Settings.Marker7
+        SubnetId: !Select [6, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
+        SecurityGroupId: !Ref MemberSecurityGroup
+        MachineInstanceProfile: !Ref MachineInstanceProfile
+        Domain: !GetAtt Settings.Domain
+        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
+        Tls: !Ref Tls
+        NetworkProvider: !GetAtt NetworkProvider.Arn
+        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
+        NamesBy: !GetAtt NetworkDefaults.Names7
+        PublishWhen: voting
+
+  Cluster: # Reconciles etcd's membership with this list of members. In a resize, only the cleanup phase follows.
+    Type: Custom::EtcdCluster
+    Properties:
+      ServiceToken: !GetAtt Provider.Arn
+      ServiceTimeout: 3600 # Three Lambda invocations of 15 minutes, which a new member may need to receive a large database.
+      ClusterName: !Ref ClusterName
+      SettingsDigest: !GetAtt Settings.Digest
+      Members:
+        - !GetAtt Member1.Outputs.Listed
+        - !If [AtLeast2, !GetAtt Member2.Outputs.Listed, !Ref AWS::NoValue]
+        - !If [AtLeast3, !GetAtt Member3.Outputs.Listed, !Ref AWS::NoValue]
+        - !If [AtLeast4, !GetAtt Member4.Outputs.Listed, !Ref AWS::NoValue]
+        - !If [AtLeast5, !GetAtt Member5.Outputs.Listed, !Ref AWS::NoValue]
+        - !If [AtLeast6, !GetAtt Member6.Outputs.Listed, !Ref AWS::NoValue]
+        - !If [AtLeast7, !GetAtt Member7.Outputs.Listed, !Ref AWS::NoValue]
+      Names:
+        - !GetAtt Member1.Outputs.Names
+        - !If [AtLeast2, !GetAtt Member2.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast3, !GetAtt Member3.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast4, !GetAtt Member4.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast5, !GetAtt Member5.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast6, !GetAtt Member6.Outputs.Names, !Ref AWS::NoValue]
+        - !If [AtLeast7, !GetAtt Member7.Outputs.Names, !Ref AWS::NoValue]
 
   # --- The provider. It refers to everything that it needs, so that CloudFormation deletes those resources after it ---
 
@@ -973,7 +1210,7 @@ Resources:
                     ec2:Attribute/DisableApiStop: 'false'
 
   # Lambda needs these permissions to attach a function to the VPC. The function's code is denied them. Only Inside is in the
-  # VPC. The other functions keep the policy until 0.6, so that a rollback to an earlier release can attach them again.
+  # VPC. The other functions have the policy so that a rollback to an earlier release can attach them again.
   InterfacesPolicy:
     Type: AWS::IAM::ManagedPolicy
     Metadata: {checkov: {skip: [{id: CKV_AWS_111, comment: Lambda asks for these permissions on all resources}]}}
@@ -1299,7 +1536,7 @@ Resources:
               - kms:ScheduleKeyDeletion
               - kms:TagResource
               - kms:UntagResource
-              - kms:UpdateKeyDescription # CloudFormation needs this before it changes the policy, so Description stays until 0.5.
+              - kms:UpdateKeyDescription # Keep Description: CloudFormation changes it first, and early releases do not allow that.
             Resource: '*' # In a key policy, this means the key itself.
           - !If
             - HasRolePrefix
@@ -1418,241 +1655,6 @@ Resources:
       ServiceTimeout: 180
       HostedZoneId: !Ref HostedZone
       Owner: stack # So the function may lower the TTL of the SOA record, for which resolvers cache a missing name.
-
-  # --- The settings. They are validated together before anything costs money, and stored for the functions ------------
-
-  Settings: # Its Ref never changes, so a changed setting updates no member.
-    Type: Custom::EtcdSettings
-    DependsOn: Inside # Through a reference alone, CloudFormation may go on while Lambda still attaches Inside to the VPC.
-    Properties:
-      ServiceToken: !GetAtt Provider.Arn
-      ServiceTimeout: 930
-      Release: 0.11.0 # A later update to an older release is rejected.
-      ClusterName: !Ref ClusterName
-      ClusterSize: !Ref ClusterSize
-      ExistingEndpoints: !Ref ExistingEndpoints
-      Tls: !Ref Tls
-      TlsAuthorities: !Ref TlsAuthorities
-      ExistingTlsBucketKey: !Ref ExistingTlsBucketKey
-      EtcdUser: !Ref EtcdUser
-      EtcdPasswordSecret: !Ref EtcdPasswordSecret
-      Domain: !If
-        - NamesTheCluster
-        - !If [HasDomain, !Ref Domain, !If [HasHostedZone, '', !Sub '${AWS::StackName}.internal']]
-        - ''
-      HostedZoneId: !Ref HostedZoneId
-      ImageId: !Ref ImageId
-      InstanceType: !Ref InstanceType
-      VolumeSize: !Ref VolumeSize
-      Dialect: !Ref Dialect
-      BaseUserData: !Ref BaseUserData
-      EtcdVersion: !Ref EtcdVersion
-      EtcdRelease: !Ref EtcdRelease
-      EtcdImage: !Ref EtcdImage
-      AutoCompactionMode: !Ref AutoCompactionMode
-      AutoCompactionRetention: !Ref AutoCompactionRetention
-      QuotaBackendBytes: !Ref QuotaBackendBytes
-      HeartbeatMilliseconds: !Ref HeartbeatMilliseconds
-      ElectionMilliseconds: !Ref ElectionMilliseconds
-      MaxRequestBytes: !Ref MaxRequestBytes
-      EtcdOptions: !Ref EtcdOptions
-      ClientCertAuth: !Ref ClientCertAuth
-      Prometheus: !If [HasPrometheus, 'on', 'off']
-      PublicAddresses: !If [HasPublicAddresses, 'on', 'off']
-      RestoreFrom: !Ref RestoreFrom
-      RestoreLeases: !Ref RestoreLeases
-      SnapshotCopyBucket: !Ref SnapshotCopyBucket
-      ProtectMachines: !Ref ProtectMachines
-      StabilizationSeconds: !Ref StabilizationSeconds
-      TimeoutSeconds: !Ref TimeoutSeconds
-      Replacements: !Join [' ', [!Ref Members, !Ref Replace1, !Ref Replace2, !Ref Replace3, !Ref Replace4, !Ref Replace5, !Ref Replace6, !Ref Replace7]]
-      AutomaticReplacement: !Ref AutomaticReplacement
-
-  # --- The members. Their instances boot concurrently -----------------------------------------------------------------
-
-  Member1:
-    Type: AWS::CloudFormation::Stack
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-1
-        Colour: !GetAtt Settings.Marker1
-        SubnetId: !Select [0, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names1
-        PublishWhen: voting
-
-  Member2:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast2
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-2
-        Colour: !GetAtt Settings.Marker2
-        SubnetId: !Select [1, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names2
-        PublishWhen: voting
-
-  Member3:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast3
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-3
-        Colour: !GetAtt Settings.Marker3
-        SubnetId: !Select [2, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names3
-        PublishWhen: voting
-
-  Member4:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast4
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-4
-        Colour: !GetAtt Settings.Marker4
-        SubnetId: !Select [3, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names4
-        PublishWhen: voting
-
-  Member5:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast5
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-5
-        Colour: !GetAtt Settings.Marker5
-        SubnetId: !Select [4, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names5
-        PublishWhen: voting
-
-  Member6:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast6
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-6
-        Colour: !GetAtt Settings.Marker6
-        SubnetId: !Select [5, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names6
-        PublishWhen: voting
-
-  Member7:
-    Type: AWS::CloudFormation::Stack
-    Condition: AtLeast7
-    DependsOn: MembersReachMembers # The rule must outlive all members.
-    Properties:
-      TemplateURL: member.yaml
-      Parameters:
-        Provider: !GetAtt Provider.Arn
-        Settings: !Ref Settings
-        ClusterName: !Ref ClusterName
-        MemberName: !Sub ${ClusterName}-7
-        Colour: !GetAtt Settings.Marker7
-        SubnetId: !Select [6, !Split [',', !Sub ['${S},${S},${S},${S},${S},${S},${S}', {S: !Join [',', !Ref SubnetIds]}]]]
-        SecurityGroupId: !Ref MemberSecurityGroup
-        MachineInstanceProfile: !Ref MachineInstanceProfile
-        Domain: !GetAtt Settings.Domain
-        HostedZoneId: !If [MakesHostedZone, !Ref MembersZone, !Ref HostedZoneId]
-        Tls: !Ref Tls
-        NetworkProvider: !GetAtt NetworkProvider.Arn
-        PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
-        NamesBy: !GetAtt NetworkDefaults.Names7
-        PublishWhen: voting
-
-  Cluster: # Reconciles etcd's membership with this list of members. In a resize, only the cleanup phase follows.
-    Type: Custom::EtcdCluster
-    Properties:
-      ServiceToken: !GetAtt Provider.Arn
-      ServiceTimeout: 3600 # Three Lambda invocations of 15 minutes, which a new member may need to receive a large database.
-      ClusterName: !Ref ClusterName
-      SettingsDigest: !GetAtt Settings.Digest
-      Members:
-        - !GetAtt Member1.Outputs.Listed
-        - !If [AtLeast2, !GetAtt Member2.Outputs.Listed, !Ref AWS::NoValue]
-        - !If [AtLeast3, !GetAtt Member3.Outputs.Listed, !Ref AWS::NoValue]
-        - !If [AtLeast4, !GetAtt Member4.Outputs.Listed, !Ref AWS::NoValue]
-        - !If [AtLeast5, !GetAtt Member5.Outputs.Listed, !Ref AWS::NoValue]
-        - !If [AtLeast6, !GetAtt Member6.Outputs.Listed, !Ref AWS::NoValue]
-        - !If [AtLeast7, !GetAtt Member7.Outputs.Listed, !Ref AWS::NoValue]
-      Names:
-        - !GetAtt Member1.Outputs.Names
-        - !If [AtLeast2, !GetAtt Member2.Outputs.Names, !Ref AWS::NoValue]
-        - !If [AtLeast3, !GetAtt Member3.Outputs.Names, !Ref AWS::NoValue]
-        - !If [AtLeast4, !GetAtt Member4.Outputs.Names, !Ref AWS::NoValue]
-        - !If [AtLeast5, !GetAtt Member5.Outputs.Names, !Ref AWS::NoValue]
-        - !If [AtLeast6, !GetAtt Member6.Outputs.Names, !Ref AWS::NoValue]
-        - !If [AtLeast7, !GetAtt Member7.Outputs.Names, !Ref AWS::NoValue]
 
   # --- Monitoring and maintenance -------------------------------------------------------------------------------------
 
