@@ -40,17 +40,263 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 export PYTHON
 
-.PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+# The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
+# etcd version or root for container machines. The summary lists the skipped tests, the slowest tests and the time of
+# each folder. Each target installs the tools that its tests need, so that it also works as the first command in a fresh
+# clone.
+WORKERS := 2
+TEST = @$(PY) -m pytest -rfEs --durations 15 --numprocesses $(WORKERS) --no-loadscope-reorder
 
-# ---- dependencies ----
+# Many tests of these two targets mostly wait for timeouts, so a third worker keeps two processors busy. More than three
+# clusters at once overload two processors, and the real clients then miss their timeouts of a few seconds.
+test test-ci: WORKERS := 3
+
+##@ Everyday
 
 .PHONY: tools
 tools: $(ENVIRONMENTS) .tools/etcd/stamp ## install the Python packages, sam, the AWS CLI and etcd
 	@test -z "$(ETCD_VERSION)" || $(ETCD) $(ETCD_VERSION)
 	@test -z "$(PYTHON)" || test "$$($(PYTHON) -V)" = "$$($(PY) -V)" || \
 		{ echo "tools: this checkout has $$($(PY) -V). To reinstall everything with another Python, run make clean first" >&2; exit 1; }
+
+.PHONY: demo
+demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade, adopt; MACHINES=container
+	@test $(DEMO) != upgrade || $(MAKE) etcd-versions || true
+	@$(PY) $(if $(filter adopt,$(DEMO)),-m playground.demo.adopt,-m playground.demo --demo $(DEMO) --machines $(MACHINES)) $(PLAYGROUND_OPTIONS)
+
+# The tests of the IAM policies import the playground's policy evaluator from .tools/cloud.
+.PHONY: test-unit
+test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no sam and no network
+	$(TEST) -m "not integration and not stack and not artifact and not ci and not long"
+
+.PHONY: test
+test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
+	@-$(MAKE) --keep-going etcd-versions
+	$(TEST) -m "not ci and not long"
+
+# Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
+SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
+
+.PHONY: check
+check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, shellcheck, shfmt, cfn-lint, checkov, and the compatibility check against earlier releases
+	@.venv/bin/ruff check $(SOURCES)
+	@.venv/bin/ruff format --check $(SOURCES)
+	@.venv/bin/mypy
+	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
+	@cd $(AGENT) && "$(CURDIR)/.tools/checks/bin/shellcheck" $(SHELLCHECK_OPTIONS) *.sh */*.sh
+	@.tools/checks/bin/shfmt --diff --indent 4 --case-indent $(AGENT)
+	@$(PY) -m scripts.interface
+	@# `sam validate --lint` runs this same cfn-lint, and would start it once for each template.
+	@.venv/bin/cfn-lint --regions us-east-1 eu-central-1 --template $(TEMPLATES)
+	@.tools/checks/bin/checkov --framework cloudformation --skip-download --quiet --compact $(TEMPLATES:%=--file %)
+
+.PHONY: format
+format: .venv/stamp ## format the code and apply ruff's automatic fixes
+	@.venv/bin/ruff check --fix-only --quiet $(SOURCES)
+	@.venv/bin/ruff format $(SOURCES)
+
+.PHONY: pages
+pages: parameters commands outputs errors patroni-steps permissions costs licences ## generate all pages that are derived from the code and the templates
+
+# The samconfig.toml of release 0.8 deploys from this folder. layers/build.py links sam's default folder to it.
+BUILD_DIR := .aws-sam/run-make-build-first
+
+.PHONY: build
+build: .tools/sam/stamp ## build the functions and layers for sam deploy, and install etcd-resize next to sam
+	@rm -rf .aws-sam
+	@echo "build: the functions and their packages"
+	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
+	@output=$$($(SAM) build --build-dir $(BUILD_DIR) 2>&1) || { echo "$$output"; exit 1; }
+	@$(PREPACK) $(BUILD_DIR)/template.yaml
+	@echo "build: ready. Create or update the cluster with sam deploy, as CONTRIBUTING.md says."
+
+.PHONY: clean
+clean: ## remove everything that the other targets have created
+	@test ! -e .playground/state.json || $(MAKE) down
+	rm -rf .venv .tools .playground .aws-sam build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+
+# A line that starts with ##@ begins a group. The text after a target's ## describes the target.
+.PHONY: help
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+
+##@ More tests
+
+.PHONY: test-ci
+test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
+	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
+	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
+	$(TEST) -m "ci and not long"
+
+.PHONY: test-long
+test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
+	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
+	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
+
+.PHONY: test-stack
+test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
+	@test $(MACHINES) != container || $(MAKE) rootfs
+	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
+
+# pytest matches these words against the names of both files and tests. The second list removes accidental matches.
+SYSTEM_TESTS := test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template \
+	or test_crl_is_stored_as_der or test_log_level_cannot_hide_lines
+NOT_SYSTEM_TESTS := test_etcd_users.py or test_etcd_proxy.py or test_etcd_resize or test_build_is_reproducible \
+	or test_etcd_setting_is_passed or test_etcd_from_base_user_data or test_etcd_release_is_refused
+
+.PHONY: test-system
+test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
+	@.tools/system/bin/python -m pytest -rfEs -m "not ci and not long" \
+		-k "($(SYSTEM_TESTS)) and not ($(NOT_SYSTEM_TESTS))"
+
+.PHONY: sequences
+sequences: .venv/stamp ## run random sequences of updates on the fakes for ten minutes; OPTIONS='--minutes 30' or '--seeds 7'
+	@PYTHONPATH=functions $(PY) -m tests.support.fakes.updates $(OPTIONS)
+
+.PHONY: histories
+histories: tools etcd-versions ## run random histories of updates and faults for ten minutes; OPTIONS='--minutes 60' or '--seeds 7'
+	@$(PY) -m playground.faults.histories $(PLAYGROUND_OPTIONS)
+
+.PHONY: faults
+faults: tools ## inject every listed fault during resizes, and check the guarantees
+	@$(PY) -m playground.faults
+
+.PHONY: aws-trial
+aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally
+	@$(PY) -m scripts.aws_trial $(if $(DEFAULT_ROLE),--default-role) $(if $(PLAYGROUND),--playground $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS))
+
+##@ Playground
+
+.PHONY: up
+up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container, ACCOUNT=new
+	@$(PY) -m playground up --machines $(MACHINES) $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS)
+
+.PHONY: status
+status: .venv/stamp ## show what is running in the playground
+	@$(PY) -m playground status
+
+.PHONY: down
+down: .venv/stamp ## stop the playground
+	@$(PY) -m playground down
+
+.PHONY: restore-demo
+restore-demo: tools ## destroy a cluster with 1,000,000 keys and restore it from its snapshot; takes KEYS=
+	@$(PY) -m playground.demo.restore $(KEYS:%=--keys %) $(PLAYGROUND_OPTIONS)
+
+.PHONY: user-data
+user-data: .venv/stamp ## print the UserData that an instance would receive; takes FILE=, DIALECT= and any stack parameter
+	@$(PY) -m scripts.user_data
+
+##@ Generated files
+
+.PHONY: parameters
+parameters: .venv/stamp ## generate docs/reference/parameters.md from template.yaml
+	@$(PY) -m scripts.pages.parameters
+
+.PHONY: commands
+commands: .venv/stamp ## generate docs/reference/commands.md from the command's argument parser
+	@$(PY) -m scripts.pages.commands
+
+.PHONY: outputs
+outputs: .venv/stamp ## generate docs/reference/outputs.md from template.yaml
+	@$(PY) -m scripts.pages.outputs
+
+.PHONY: errors
+errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's error messages
+	@$(PY) -m scripts.pages.errors
+
+.PHONY: patroni-steps
+patroni-steps: .venv/stamp ## generate the steps in docs/incidents/patroni-recovery.md and safe-order.md from the command's text
+	@$(PY) -m scripts.pages.patroni_steps
+
+.PHONY: permissions
+permissions: .venv/stamp ## generate docs/reference/permissions.md: the IAM policies for operators
+	@$(PY) -m scripts.pages.permissions
+
+.PHONY: costs
+costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cluster
+	@$(PY) -m scripts.pages.costs
+
+.PHONY: licences
+licences: .venv/stamp ## generate docs/reference/licences.md: the licences of the packages in the layers
+	@$(PY) -m scripts.pages.licences
+
+.PHONY: role
+role: .venv/stamp ## generate role.yaml and prefix-role.yaml: the permissions that CloudFormation and the functions need
+	@PYTHONPATH=functions $(PY) -m scripts.service_role
+
+.PHONY: proto
+proto: .tools/proto/stamp ## generate the protobuf code for the etcd calls that etcd3 lacks
+	@.tools/proto/bin/python -m grpc_tools.protoc --proto_path functions --python_out functions \
+		functions/etcd_resize/membership.proto
+
+##@ Release
+
+.PHONY: lock
+lock: $(INSTALLER) ## update the pinned package versions and their hashes
+	@for name in $(LOCKS); do \
+		echo "lock: $$name.txt"; \
+		$(INSTALLER) pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+			$$(test $$name != layers/requirements || echo --no-emit-package jmespath) \
+			--custom-compile-command 'make lock' $$name.in --output-file $$name.txt || exit 1; \
+	done
+
+.PHONY: etcd-sums
+etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with the published ones
+	@$(PY) -m scripts.tools.etcd_sums
+
+.PHONY: promises
+promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/contributing/promises.md; up to two hours
+	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
+	@$(PY) -m playground.faults.promises build/faults/result.json
+
+.PHONY: picture
+picture: .venv/stamp ## copy the last demo's timeline into docs, for the README
+	@$(PY) -m playground.demo.page build/demo/result.json docs/images/demo.svg
+
+.PHONY: release
+release: .venv/stamp ## write the release files into build; they create a cluster without this repository
+	@$(PY) -m scripts.release
+
+##@ Benchmarks
+
+.PHONY: bench
+bench: tools ## time adding members and restores, compared with plain scripts, and compare sam with etcd-resize; 15 to 40 minutes, on an idle machine
+	@$(PY) -m bench $(OPTIONS)
+
+.PHONY: bench-page
+bench-page: .venv/stamp ## write the figures of the last make bench into docs/contributing/benchmarks.md
+	@$(PY) -m bench.page
+
+.PHONY: bench-list
+bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
+	@$(PY) -m bench.overview
+
+.PHONY: bench-status
+bench-status: tools ## compare etcd-resize status with the last release, and time it while three of seven members hang; 5 minutes
+	@$(PY) -m bench.status $(OPTIONS)
+
+.PHONY: bench-snapshot-check
+bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
+	@$(PY) -m bench.snapshot_check $(OPTIONS)
+
+.PHONY: bench-prefix-restore
+bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
+	@$(PY) -m bench.prefix_restore $(OPTIONS)
+
+.PHONY: bench-clients
+bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 35 minutes, on a quiet machine (root)
+	@-$(MAKE) --keep-going client-libraries
+	@$(PY) -m bench.client_libraries $(OPTIONS)
+
+.PHONY: bench-patroni
+bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 15 minutes, on a quiet machine (root)
+	@-$(MAKE) --keep-going etcd-versions
+	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %) $(OPTIONS)
+
+##@ Tools that the test targets install
 
 .PHONY: etcd-versions
 etcd-versions: .tools/etcd/stamp ## download or build every etcd version that the tests need
@@ -72,11 +318,18 @@ vault: .tools/vault/stamp ## download Vault for the tests, if micromamba is inst
 .PHONY: actionlint
 actionlint: .tools/actionlint/stamp ## download the linter for the manual's example of a pipeline, if micromamba is installed
 
-.tools/terraform/stamp .tools/kubernetes/stamp .tools/vault/stamp .tools/actionlint/stamp: scripts/tools/conda.sh
-	@sh $< $(notdir $(@D))
-
 .PHONY: client-libraries
 client-libraries: .tools/clients/stamp .tools/jetcd/stamp .tools/node-etcd3/stamp ## download etcd's client libraries for Python, Java and Node; needs Maven and npm
+
+.PHONY: rootfs trees
+rootfs: .venv/stamp ## build the Debian 12 and 13 root file systems of container machines, once for all checkouts (root)
+	@$(PY) -m playground trees
+trees: rootfs ## an alias of rootfs
+
+# ---- how the tools are installed ----
+
+.tools/terraform/stamp .tools/kubernetes/stamp .tools/vault/stamp .tools/actionlint/stamp: scripts/tools/conda.sh
+	@sh $< $(notdir $(@D))
 
 .tools/jetcd/stamp: requirements/jetcd/pom.xml requirements/jetcd/jars.sha256
 .tools/node-etcd3/stamp: requirements/node-etcd3/package.json requirements/node-etcd3/package-lock.json
@@ -135,242 +388,3 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@$(INSTALLER) pip install --quiet --require-hashes --only-binary :all: --target $(@D)/packages --upgrade \
 		--python-version 3.13 --python-platform "$$(uname -m)-manylinux_2_34" --requirements $<
 	@touch $@
-
-.PHONY: lock
-lock: $(INSTALLER) ## update the pinned package versions and their hashes
-	@for name in $(LOCKS); do \
-		echo "lock: $$name.txt"; \
-		$(INSTALLER) pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
-			$$(test $$name != layers/requirements || echo --no-emit-package jmespath) \
-			--custom-compile-command 'make lock' $$name.in --output-file $$name.txt || exit 1; \
-	done
-
-.PHONY: proto
-proto: .tools/proto/stamp ## generate the protobuf code for the etcd calls that etcd3 lacks
-	@.tools/proto/bin/python -m grpc_tools.protoc --proto_path functions --python_out functions \
-		functions/etcd_resize/membership.proto
-
-.PHONY: etcd-sums
-etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with the published ones
-	@$(PY) -m scripts.tools.etcd_sums
-
-.PHONY: licences
-licences: .venv/stamp ## generate docs/reference/licences.md: the licences of the packages in the layers
-	@$(PY) -m scripts.pages.licences
-
-.PHONY: parameters
-parameters: .venv/stamp ## generate docs/reference/parameters.md from template.yaml
-	@$(PY) -m scripts.pages.parameters
-
-.PHONY: commands
-commands: .venv/stamp ## generate docs/reference/commands.md from the command's argument parser
-	@$(PY) -m scripts.pages.commands
-
-.PHONY: outputs
-outputs: .venv/stamp ## generate docs/reference/outputs.md from template.yaml
-	@$(PY) -m scripts.pages.outputs
-
-.PHONY: errors
-errors: .venv/stamp ## generate docs/reference/errors.md: the advice for AWS's error messages
-	@$(PY) -m scripts.pages.errors
-
-.PHONY: patroni-steps
-patroni-steps: .venv/stamp ## generate the steps in docs/incidents/patroni-recovery.md and safe-order.md from the command's text
-	@$(PY) -m scripts.pages.patroni_steps
-
-.PHONY: permissions
-permissions: .venv/stamp ## generate docs/reference/permissions.md: the IAM policies for operators
-	@$(PY) -m scripts.pages.permissions
-
-.PHONY: role
-role: .venv/stamp ## generate role.yaml and prefix-role.yaml: the permissions that CloudFormation and the functions need
-	@PYTHONPATH=functions $(PY) -m scripts.service_role
-
-.PHONY: costs
-costs: .venv/stamp ## generate docs/reference/costs.md: the cost of running a cluster
-	@$(PY) -m scripts.pages.costs
-
-# ---- tests and checks ----
-
-# The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
-# etcd version or root for container machines. The summary lists the skipped tests, the slowest tests and the time of
-# each folder. Each target installs the tools that its tests need, so that it also works as the first command in a fresh
-# clone.
-WORKERS := 2
-TEST = @$(PY) -m pytest -rfEs --durations 15 --numprocesses $(WORKERS) --no-loadscope-reorder
-
-# Many tests of these two targets mostly wait for timeouts, so a third worker keeps two processors busy. More than three
-# clusters at once overload two processors, and the real clients then miss their timeouts of a few seconds.
-test test-ci: WORKERS := 3
-
-.PHONY: test
-test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
-	@-$(MAKE) --keep-going etcd-versions
-	$(TEST) -m "not ci and not long"
-
-# pytest matches these words against the names of both files and tests. The second list removes accidental matches.
-SYSTEM_TESTS := test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template \
-	or test_crl_is_stored_as_der or test_log_level_cannot_hide_lines
-NOT_SYSTEM_TESTS := test_etcd_users.py or test_etcd_proxy.py or test_etcd_resize or test_build_is_reproducible \
-	or test_etcd_setting_is_passed or test_etcd_from_base_user_data or test_etcd_release_is_refused
-
-.PHONY: test-system
-test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
-	@.tools/system/bin/python -m pytest -rfEs -m "not ci and not long" \
-		-k "($(SYSTEM_TESTS)) and not ($(NOT_SYSTEM_TESTS))"
-
-.PHONY: test-ci
-test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
-	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
-	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
-	$(TEST) -m "ci and not long"
-
-.PHONY: test-long
-test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
-	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
-	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
-
-# The tests of the IAM policies import the playground's policy evaluator from .tools/cloud.
-.PHONY: test-unit
-test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no sam and no network
-	$(TEST) -m "not integration and not stack and not artifact and not ci and not long"
-
-.PHONY: test-stack
-test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
-	@test $(MACHINES) != container || $(MAKE) rootfs
-	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
-
-# Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
-SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
-
-.PHONY: check
-check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, shellcheck, shfmt, cfn-lint, checkov, and the compatibility check against earlier releases
-	@.venv/bin/ruff check $(SOURCES)
-	@.venv/bin/ruff format --check $(SOURCES)
-	@.venv/bin/mypy
-	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
-	@cd $(AGENT) && "$(CURDIR)/.tools/checks/bin/shellcheck" $(SHELLCHECK_OPTIONS) *.sh */*.sh
-	@.tools/checks/bin/shfmt --diff --indent 4 --case-indent $(AGENT)
-	@$(PY) -m scripts.interface
-	@# `sam validate --lint` runs this same cfn-lint, and would start it once for each template.
-	@.venv/bin/cfn-lint --regions us-east-1 eu-central-1 --template $(TEMPLATES)
-	@.tools/checks/bin/checkov --framework cloudformation --skip-download --quiet --compact $(TEMPLATES:%=--file %)
-
-.PHONY: format
-format: .venv/stamp ## format the code and apply ruff's automatic fixes
-	@.venv/bin/ruff check --fix-only --quiet $(SOURCES)
-	@.venv/bin/ruff format $(SOURCES)
-
-# ---- build, demo, playground ----
-
-# The samconfig.toml of release 0.8 deploys from this folder. layers/build.py links sam's default folder to it.
-BUILD_DIR := .aws-sam/run-make-build-first
-
-.PHONY: build
-build: .tools/sam/stamp ## build the functions and layers for sam deploy, and install etcd-resize next to sam
-	@rm -rf .aws-sam
-	@echo "build: the functions and their packages"
-	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
-	@output=$$($(SAM) build --build-dir $(BUILD_DIR) 2>&1) || { echo "$$output"; exit 1; }
-	@$(PREPACK) $(BUILD_DIR)/template.yaml
-	@echo "build: ready. Create or update the cluster with sam deploy, as CONTRIBUTING.md says."
-
-.PHONY: release
-release: .venv/stamp ## write the release files into build; they create a cluster without this repository
-	@$(PY) -m scripts.release
-
-.PHONY: user-data
-user-data: .venv/stamp ## print the UserData that an instance would receive; takes FILE=, DIALECT= and any stack parameter
-	@$(PY) -m scripts.user_data
-
-.PHONY: demo
-demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade, adopt; MACHINES=container
-	@test $(DEMO) != upgrade || $(MAKE) etcd-versions || true
-	@$(PY) $(if $(filter adopt,$(DEMO)),-m playground.demo.adopt,-m playground.demo --demo $(DEMO) --machines $(MACHINES)) $(PLAYGROUND_OPTIONS)
-
-.PHONY: aws-trial
-aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally
-	@$(PY) -m scripts.aws_trial $(if $(DEFAULT_ROLE),--default-role) $(if $(PLAYGROUND),--playground $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS))
-
-.PHONY: restore-demo
-restore-demo: tools ## destroy a cluster with 1,000,000 keys and restore it from its snapshot; takes KEYS=
-	@$(PY) -m playground.demo.restore $(KEYS:%=--keys %) $(PLAYGROUND_OPTIONS)
-
-.PHONY: picture
-picture: .venv/stamp ## copy the last demo's timeline into docs, for the README
-	@$(PY) -m playground.demo.page build/demo/result.json docs/images/demo.svg
-
-.PHONY: faults
-faults: tools ## inject every listed fault during resizes, and check the guarantees
-	@$(PY) -m playground.faults
-
-.PHONY: sequences
-sequences: .venv/stamp ## run random sequences of updates on the fakes for ten minutes; OPTIONS='--minutes 30' or '--seeds 7'
-	@PYTHONPATH=functions $(PY) -m tests.support.fakes.updates $(OPTIONS)
-
-.PHONY: histories
-histories: tools etcd-versions ## run random histories of updates and faults for ten minutes; OPTIONS='--minutes 60' or '--seeds 7'
-	@$(PY) -m playground.faults.histories $(PLAYGROUND_OPTIONS)
-
-.PHONY: promises
-promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/contributing/promises.md; up to two hours
-	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
-	@$(PY) -m playground.faults.promises build/faults/result.json
-
-.PHONY: bench
-bench: tools ## time adding members and restores, compared with plain scripts, and compare sam with etcd-resize; 15 to 40 minutes, on an idle machine
-	@$(PY) -m bench $(OPTIONS)
-
-.PHONY: bench-page
-bench-page: .venv/stamp ## write the figures of the last make bench into docs/contributing/benchmarks.md
-	@$(PY) -m bench.page
-
-.PHONY: bench-list
-bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
-	@$(PY) -m bench.overview
-
-.PHONY: bench-status
-bench-status: tools ## compare etcd-resize status with the last release, and time it while three of seven members hang; 5 minutes
-	@$(PY) -m bench.status $(OPTIONS)
-
-.PHONY: bench-snapshot-check
-bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
-	@$(PY) -m bench.snapshot_check $(OPTIONS)
-
-.PHONY: bench-prefix-restore
-bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
-	@$(PY) -m bench.prefix_restore $(OPTIONS)
-
-.PHONY: bench-clients
-bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 35 minutes, on a quiet machine (root)
-	@-$(MAKE) --keep-going client-libraries
-	@$(PY) -m bench.client_libraries $(OPTIONS)
-
-.PHONY: bench-patroni
-bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 15 minutes, on a quiet machine (root)
-	@-$(MAKE) --keep-going etcd-versions
-	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %) $(OPTIONS)
-
-.PHONY: up
-up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container, ACCOUNT=new
-	@$(PY) -m playground up --machines $(MACHINES) $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS)
-
-.PHONY: rootfs trees
-rootfs: .venv/stamp ## build the Debian 12 and 13 root file systems of container machines, once for all checkouts (root)
-	@$(PY) -m playground trees
-trees: rootfs ## an alias of rootfs
-
-.PHONY: status
-status: .venv/stamp ## show what is running in the playground
-	@$(PY) -m playground status
-
-.PHONY: down
-down: .venv/stamp ## stop the playground
-	@$(PY) -m playground down
-
-.PHONY: clean
-clean: ## remove everything that the other targets have created
-	@test ! -e .playground/state.json || $(MAKE) down
-	rm -rf .venv .tools .playground .aws-sam build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
