@@ -37,8 +37,9 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import PRODUCTION_PARAMETERS, World
 from scripts.tools.etcd import run_go_build
+from tests.support.checkout.doc_pages import read_patroni_samples
 from tests.support.patroni.servers import Primary, Settings
-from tests.support.processes.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, HOSTS_FOR_MANY_NODES
+from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER
 
 Record: TypeAlias = Mapping[str, Any]
 """A line that ``tests/support/patroni/patroni_nodes.py`` prints."""
@@ -152,14 +153,14 @@ def build_etcd3_settings(candidate: str, first_member: int, bundle_folder: Path)
 
     The members' names are rotated to start at the index ``first_member``, as recommended for hundreds of nodes.
     """
-    section = BY_SRV if candidate == "srv" else BY_NAME
+    section = read_patroni_samples().by_srv if candidate == "srv" else read_patroni_samples().by_name
     settings: dict[str, Any] = yaml.safe_load(section)["etcd3"]
     for file in ("cacert", "cert", "key"):
         settings[file] = settings[file].replace(DOCUMENTED_BUNDLE_FOLDER, str(bundle_folder))
     if candidate == "srv":
         return settings
     domain = [] if candidate == "members" else settings["hosts"][:1]
-    names = yaml.safe_load(HOSTS_FOR_MANY_NODES)["etcd3"]["hosts"]
+    names = yaml.safe_load(read_patroni_samples().hosts_for_many_nodes)["etcd3"]["hosts"]
     if candidate == "no-proxies":
         del settings["use_proxies"]
     return {**settings, "hosts": [*domain, *names[first_member:], *names[:first_member]]}

@@ -12,14 +12,10 @@ from etcd_resize_cli.manual import extract_section, load_manual
 from etcd_resize_cli.subcommands import status as status_command
 from tests.support.checkout.doc_pages import read_command_blocks
 
-((LIST_COMMAND, PAGE_COMMAND, SECTION_COMMAND),) = read_command_blocks("docs/README.md")["Manual"]
-
 
 @pytest.mark.parametrize(
     ("command", "heading"),
     [
-        (PAGE_COMMAND, "# Lost quorum"),
-        (SECTION_COMMAND, "## Renewal"),
         ("etcd-resize help docs/lost-quorum.md", "# Repair by hand"),
         ("etcd-resize help docs/lost-quorum.md#log-in-to-an-instance", "## Log in to an instance"),
         (
@@ -44,10 +40,18 @@ def test_help_prints_a_topic_although_the_aws_profile_does_not_exist(
     assert capsys.readouterr().out.splitlines()[0] == heading
 
 
+def test_documented_help_commands_print_a_page_and_a_section(capsys: pytest.CaptureFixture[str]) -> None:
+    ((_, page_command, section_command),) = read_command_blocks("docs/README.md")["Manual"]
+    for command, heading in ((page_command, "# Lost quorum"), (section_command, "## Renewal")):
+        assert main(command.split()[1:]) == 0
+        assert capsys.readouterr().out.splitlines()[0] == heading
+
+
 def test_list_has_a_topic_for_each_page_and_each_printed_link_is_a_topic(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert main(LIST_COMMAND.split()[1:]) == 0
+    ((list_command, _, _),) = read_command_blocks("docs/README.md")["Manual"]
+    assert main(list_command.split()[1:]) == 0
     manual, topics = load_manual(), re.findall(r"(?m)^  (\S+)", capsys.readouterr().out)
     assert {manual.resolve_topic(topic)[0] for topic in topics} == set(manual.pages)
     links = {

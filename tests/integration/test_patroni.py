@@ -15,9 +15,8 @@ from etcd_resize.model.membership import Identity, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks, read_patroni_samples
 from tests.support.patroni.servers import FAST_LOOP_SETTINGS, Node, Primary, Settings
-from tests.support.processes.clients import RECOMMENDED
 from tests.support.processes.etcd import (
     EtcdProcess,
     UnmanagedCluster,
@@ -29,9 +28,6 @@ from tests.support.processes.membership_changes import add_learner_with_retries,
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(400)]
 
-CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/guides/patroni.md")[
-    "Move a Patroni cluster to this etcd"
-]
 PAUSED_LISTING_TEXT = "Maintenance mode: on"
 """The line that the page tells users to wait for. Patroni writes its configuration one loop after it takes the lock."""
 FAILSAFE_LOG_MESSAGE = "continue to run as a leader because failsafe mode is enabled"
@@ -55,7 +51,10 @@ def test_recommended_settings_keep_each_primary_while_two_of_three_members_are_f
     cluster, primaries = hand_made(3), list[Primary]()
     for version in tools.TESTED_PATRONI_VERSIONS:
         settings = Settings(
-            version, build_etcd_section(cluster.endpoints), version, yaml.safe_load(RECOMMENDED)
+            version,
+            build_etcd_section(cluster.endpoints),
+            version,
+            yaml.safe_load(read_patroni_samples().recommended),
         )
         primary = Primary(settings, tmp_path / version / "a", addresses.pop())
         replica = Node(settings, tmp_path / version / "b", addresses.pop())
@@ -90,6 +89,9 @@ def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
     tmp_path: Path,
     ending: ExitStack,
 ) -> None:
+    _, pause_commands, resume_commands = read_command_blocks("docs/guides/patroni.md")[
+        "Move a Patroni cluster to this etcd"
+    ]
     cluster, address = hand_made(1), addresses.pop()
     gateway = ending.enter_context(closing(EtcdClient(cluster.endpoints)))
     add_learner_with_retries(gateway, build_peer_url(address))
@@ -108,7 +110,7 @@ def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
     for primary in primaries:
         ending.callback(primary.tear_down)
         primary.start()
-        primary.run_commands(PAUSE_COMMANDS)
+        primary.run_commands(pause_commands)
         primary.stop()
         primary.write_configuration(
             replace(primary.settings, etcd=build_etcd_section([learner.client_url, *cluster.endpoints]))
@@ -119,7 +121,7 @@ def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
     promote_with_retries(gateway, *gateway.observe_cluster().learners)
     for primary in primaries:
         primary.wait_for_renewal()
-        primary.run_commands(RESUME_COMMANDS)
+        primary.run_commands(resume_commands)
         primary.assert_still_writing()
 
 
@@ -139,6 +141,9 @@ def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(
     version: str,
     api: str,
 ) -> None:
+    check_commands, pause_commands, resume_commands = read_command_blocks("docs/guides/patroni.md")[
+        "Move a Patroni cluster to this etcd"
+    ]
     (endpoint,) = hand_made(1).endpoints
     shared, address = build_etcd_section([endpoint]), addresses.pop()
     variables = build_etcd_environment(
@@ -173,10 +178,10 @@ def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(
     replica.wait_for_role("sync")
     configuration = primary.run_commands(["patronictl show-config"])
     connect = f"export PATH='{etcd.parent}' ETCDCTL_ENDPOINTS={endpoint}"
-    assert "/service/orders/initialize" in primary.run_commands([connect, *CHECK_COMMANDS])
-    assert primary.run_commands([connect, CHECK_COMMANDS[0].replace("/service/", "/shop/")]) == ""
+    assert "/service/orders/initialize" in primary.run_commands([connect, *check_commands])
+    assert primary.run_commands([connect, check_commands[0].replace("/service/", "/shop/")]) == ""
     after = replace(before, etcd=f"{shared}namespace: /shop/\n")
-    primary.run_commands(PAUSE_COMMANDS)
+    primary.run_commands(pause_commands)
     for node, role in ((primary, "primary"), (replica, "replica")):
         node.wait_until_pause_is_saved()
         node.write_configuration(after)
@@ -184,7 +189,7 @@ def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(
         node.launch()
         node.wait_for_role(role)
         assert "Leader" in node.wait_for_listing(PAUSED_LISTING_TEXT)
-    primary.run_commands(RESUME_COMMANDS)
+    primary.run_commands(resume_commands)
     previous_etcd.kill()
     replica.wait_for_role("sync")
     assert primary.run_commands(["patronictl show-config"]) == configuration

@@ -28,8 +28,6 @@ from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 from tests.support.checkout.doc_pages import read_commands_inline
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
-(SOURCE_COMMAND,) = read_commands_inline("docs/guides/playground.md", "source")
-
 
 def run_playground_command(*arguments: object) -> subprocess.CompletedProcess[str]:
     command_line = [sys.executable, "-m", "playground", *map(str, arguments)]
@@ -107,6 +105,7 @@ def test_instructions_name_an_etcd_version_that_the_machines_can_install(
 @pytest.mark.long
 @pytest.mark.stack
 def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], tmp_path: Path) -> None:
+    (source_command,) = read_commands_inline("docs/guides/playground.md", "source")
     playground = Playground.attach(tmp_path)
     assert playground.port != DEFAULT_PORT
     cloud = StackClient(playground, "")
@@ -117,7 +116,7 @@ def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], t
     machine = cloud.wait_for_machine()
     assert machine.pid
 
-    shell_command = f"{SOURCE_COMMAND} && aws cloudformation describe-stack-events --stack-name alone"
+    shell_command = f"{source_command} && aws cloudformation describe-stack-events --stack-name alone"
     shell_command = shell_command.replace(".playground/", f"{tmp_path}/")
     events = subprocess.run(
         ["bash", "-c", shell_command], capture_output=True, text=True, timeout=60, check=True

@@ -13,10 +13,6 @@ from tests.support.checkout.doc_pages import read_command_blocks, read_commands_
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(300)]
 
-(CREATE_COMMAND,), ADMINISTRATOR_COMMANDS = read_command_blocks("docs/reference/security.md")[
-    "The service role"
-]
-INLINE_ROLE_COMMANDS = read_commands_inline("docs/reference/security.md", "etcd-resize role")
 DEPENDENT_STACK_TEMPLATE = "Resources: {Handle: {Type: AWS::CloudFormation::WaitConditionHandle}}"
 ROLE_STACK_NAME, ROLE_ARN = "etcd-resize-role", "arn:aws:iam::000000000000:role/etcd-resize"
 
@@ -64,18 +60,22 @@ def test_role_for_a_prefix_is_created_refused_if_it_overlaps_and_deleted(
 
 
 def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp_path: Path) -> None:
+    ((create_command,), administrator_commands) = read_command_blocks("docs/reference/security.md")[
+        "The service role"
+    ]
+    inline_role_commands = read_commands_inline("docs/reference/security.md", "etcd-resize role")
     (delete,) = read_commands_inline("docs/reference/security.md", "etcd-resize role --delete")
-    run_shell_command(playground, tmp_path, "\n".join(ADMINISTRATOR_COMMANDS))
-    assert run_shell_command(playground, tmp_path, CREATE_COMMAND) == f"--role-arn {ROLE_ARN}\n"
+    run_shell_command(playground, tmp_path, "\n".join(administrator_commands))
+    assert run_shell_command(playground, tmp_path, create_command) == f"--role-arn {ROLE_ARN}\n"
     run_shell_command(playground, tmp_path, delete)
-    assert run_shell_command(playground, tmp_path, CREATE_COMMAND) == f"--role-arn {ROLE_ARN}\n"
+    assert run_shell_command(playground, tmp_path, create_command) == f"--role-arn {ROLE_ARN}\n"
     described = playground.describe_stack(ROLE_STACK_NAME) or {}
     assert described["EnableTerminationProtection"], "clusters need the role until their deletion"
     assert "PermissionsBoundary=arn:aws:iam::000000000000:policy/etcd-resize-functions" in run_shell_command(
         playground, tmp_path, "etcd-resize vpc"
     )
     parameters = {"InstanceRoleArn": "arn:aws:iam::000000000000:role/machines", "UploadBucket": "my-bucket"}
-    for line in INLINE_ROLE_COMMANDS:
+    for line in inline_role_commands:
         name = line.rpartition(" ")[2].partition("=")[0]
         if name in parameters:
             run_shell_command(playground, tmp_path, line.replace("…", parameters[name]))
@@ -83,7 +83,7 @@ def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp
         "the second update keeps what the first one has set"
     )
     # The role is global, but its stack is regional.
-    run_shell_command(playground, tmp_path, f"{CREATE_COMMAND} --region eu-west-1")
+    run_shell_command(playground, tmp_path, f"{create_command} --region eu-west-1")
     assert playground.get_stack_status(ROLE_STACK_NAME) == "UPDATE_COMPLETE"
     cloudformation = playground.client("cloudformation")
     cloudformation.create_stack(StackName="user", TemplateBody=DEPENDENT_STACK_TEMPLATE, RoleARN=ROLE_ARN)

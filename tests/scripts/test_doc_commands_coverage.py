@@ -40,9 +40,6 @@ TEST_SOURCES = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rg
 MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
 CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 
-(IGNITION_COMMANDS,) = read_command_blocks("docs/reference/dialects.md")["Your Ignition config"]
-(COREOS_COMMANDS,) = read_command_blocks("docs/reference/dialects.md")["coreos-cloudinit"]
-
 
 def is_section_read(page: str, section: str, sources: Iterable[str]) -> bool:
     """Return whether one of the sources reads the code blocks of this section. The call may span several lines."""
@@ -128,10 +125,12 @@ def test_all_code_blocks_are_fenced() -> None:
 
 
 def test_documented_commands_encode_user_data_as_one_base64_line(tmp_path: Path) -> None:
+    (ignition_commands,) = read_command_blocks("docs/reference/dialects.md")["Your Ignition config"]
+    (coreos_commands,) = read_command_blocks("docs/reference/dialects.md")["coreos-cloudinit"]
     document = b"#cloud-config\n" * 50
     for name in ("config.ign", "user-data.yaml"):
         (tmp_path / name).write_bytes(document)
-    for lines in (IGNITION_COMMANDS, COREOS_COMMANDS):
+    for lines in (ignition_commands, coreos_commands):
         process = subprocess.run(
             ["sh", "-euc", "\n".join(lines)], cwd=tmp_path, capture_output=True, check=True
         )

@@ -10,12 +10,14 @@ import pytest
 from playground.host.tools import ROOT, TOOLS_DIR
 from tests.support.checkout.doc_pages import read_command_blocks
 
-PAGE = read_command_blocks("docs/guides/deployment-tools.md")
 WORKFLOW = (ROOT / "examples/github-actions.yml").read_text(encoding="utf-8")
 
 
 def test_workflow_has_the_commands_of_the_guide() -> None:
-    (preview,), (deploy,) = PAGE["Preview a change"], PAGE["Deploy and wait for health"]
+    (preview,), (deploy,) = (
+        read_command_blocks("docs/guides/deployment-tools.md")["Preview a change"],
+        read_command_blocks("docs/guides/deployment-tools.md")["Deploy and wait for health"],
+    )
     lines = (line.strip() for line in WORKFLOW.splitlines())
     assert [line for line in lines if line.startswith(("sam ", "etcd-resize "))] == [*preview, *deploy]
 

@@ -19,11 +19,10 @@ from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]  # It downloads all dependencies.
 
-(INSTALL_COMMAND,) = read_commands_inline("README.md", "sudo apt install")
-README_SCRIPT = f"""
+README_SCRIPT = """
 apt-get update
-{INSTALL_COMMAND.replace("sudo apt", "apt-get --yes")}
-apt-get --yes --autoremove purge {" ".join(recipe.INSTALLED_PACKAGES)}
+{install}
+apt-get --yes --autoremove purge {packages}
 useradd --create-home ada
 chown --recursive ada /srv/etcd-resize
 exec su ada --command 'cd && git clone /srv/etcd-resize && cd etcd-resize && make demo'
@@ -67,6 +66,7 @@ def copy_download_settings(files: Path, release: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("release", rootfs.RELEASE_TITLES)
 def test_unprivileged_user_can_run_the_demo_with_the_readme_packages(release: str, tmp_path: Path) -> None:
+    (install_command,) = read_commands_inline("README.md", "sudo apt install")
     containers.require_containers()
     memory, files = tmp_path / "memory", tmp_path / "files"
     memory.mkdir()
@@ -91,7 +91,10 @@ def test_unprivileged_user_can_run_the_demo_with_the_readme_packages(release: st
             memory,
             rootfs.ensure_rootfs(release),
             files,
-            README_SCRIPT,
+            README_SCRIPT.format(
+                install=install_command.replace("sudo apt", "apt-get --yes"),
+                packages=" ".join(recipe.INSTALLED_PACKAGES),
+            ),
         ],
         env=download_variables
         | {

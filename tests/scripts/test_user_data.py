@@ -16,7 +16,6 @@ from etcd_resize_cli.__main__ import main
 from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import read_command_blocks
 
-(DOCUMENTED_COMMANDS,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
 MAKE_COMMANDS = [
     "make user-data FILE=user-data.yaml",
     "make user-data FILE=user-data.ign DIALECT=ignition EtcdVersion=3.7.4",
@@ -41,10 +40,10 @@ def run_user_data_command(command: str, file: Path) -> subprocess.CompletedProce
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("commands", [DOCUMENTED_COMMANDS, MAKE_COMMANDS])
-def test_user_document_is_printed_unchanged_before_the_stack_document(
-    commands: list[str], tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("program", ["etcd-resize", "make"])
+def test_user_document_is_printed_unchanged_before_the_stack_document(program: str, tmp_path: Path) -> None:
+    (documented_commands,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
+    commands = MAKE_COMMANDS if program == "make" else documented_commands
     config, ignition = (tmp_path / f"user-data.{extension}" for extension in ("yaml", "ign"))
     config.write_text(CLOUD_CONFIG)
     ignition.write_text(json.dumps(IGNITION_CONFIG))
@@ -58,10 +57,11 @@ def test_user_document_is_printed_unchanged_before_the_stack_document(
 
 
 def test_invalid_document_fails_with_one_line_per_error(tmp_path: Path) -> None:
+    (documented_commands,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
     file = tmp_path / "user-data.ign"
     entry = {"name": "a.service", "enable": True}
     file.write_text(json.dumps({"ignition": {"version": "3.4.0"}, "systemd": {"units": [entry, entry]}}))
-    refused = run_user_data_command(DOCUMENTED_COMMANDS[1], file)
+    refused = run_user_data_command(documented_commands[1], file)
     assert refused.returncode != 0
     assert refused.stdout == ""
     assert "the key 'enable'" in refused.stderr.splitlines()[0]

@@ -31,16 +31,6 @@ from tests.support.stacks.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
-(SETUP_COMMANDS,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
-PAGE = read_command_blocks("docs/guides/etcd-auth.md")
-ADD_USER_COMMANDS, _, ENABLE_AUTH_COMMANDS = PAGE["Enable authentication"]
-(CHECK_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
-    "Shared certificate with a common name"
-]
-(MANAGE_USERS_COMMANDS,) = PAGE["Manage users"]
-(SIZE_BY_PREFIX_COMMANDS,) = read_command_blocks("docs/guides/monitoring.md")["Database size by prefix"]
-CREATE_SECRET_COMMANDS, DEPLOY_USER_COMMANDS, CHANGE_PASSWORD_COMMANDS = PAGE["Password of the functions"]
-(DISABLE_AUTH_COMMAND,) = read_commands_inline("docs/guides/etcd-auth.md", "etcd-resize user")
 
 PASSWORD = 'n0-One:may_$ee"this"'  # noqa: S105 — what must be nowhere
 CHANGED_PASSWORD = PASSWORD[::-1]
@@ -54,13 +44,15 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """The test runs the commands of docs/guides/etcd-auth.md."""
+    (setup_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
+    (disable_auth_command,) = read_commands_inline("docs/guides/etcd-auth.md", "etcd-resize user")
     secrets = playground.client("secretsmanager")
     secrets.create_secret(Name="auth/json", SecretString=json.dumps({"password": CHANGED_PASSWORD}))
     secrets.create_secret(Name="auth/wrong", SecretString=WRONG_CREDENTIAL)
     world = new_world(playground, "auth")
     world.resize(1)
     desk = DocShell(world, tmp_path)
-    desk.run_and_keep_environment(SETUP_COMMANDS)
+    desk.run_and_keep_environment(setup_commands)
     admin = enable_auth(desk)
     refused = world.deploy(2, EtcdPasswordSecret="auth/wrong")
     assert (refused.ok, refused.status) == (False, "UPDATE_ROLLBACK_COMPLETE")
@@ -81,7 +73,7 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
         name for name, role in roles.items() if all(map(role.find_allowing_grants, read))
     } == SECRET_READER_ROLES
     world.resize(1, EtcdPasswordSecret=SECRET_REFERENCE)
-    desk.run_commands([DISABLE_AUTH_COMMAND], answers="auth\n")
+    desk.run_commands([disable_auth_command], answers="auth\n")
     world.resize(1, EtcdUser="", EtcdPasswordSecret="")
     assert world.list_member_names() == ["auth-1"]
     bucket = playground.get_outputs("auth")["SnapshotsBucket"]
@@ -98,13 +90,14 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
 def test_cluster_with_auth_is_resized_without_tls(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    _, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")["Enable authentication"]
     playground.client("secretsmanager").create_secret(Name="open/auth", SecretString=PASSWORD)
     world = new_world(playground, "open")
     world.resize(1, Tls="off")
     desk = DocShell(world, tmp_path)
     assert "the functions need a user" in desk.run_commands(["! etcd-resize user enable-auth --yes"])
     world.resize(1, EtcdUser="resizer", EtcdPasswordSecret="open/auth")
-    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="open\n")
+    desk.run_commands(enable_auth_commands, answers="open\n")
     world.resize(3)
     world.resize(1)
     world.delete()
@@ -115,15 +108,21 @@ def test_database_users_are_isolated_and_survive_a_restore(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """With TLS, the functions log in with their certificate."""
+    (setup_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
+    add_user_commands, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")[
+        "Enable authentication"
+    ]
+    (manage_users_commands,) = read_command_blocks("docs/guides/etcd-auth.md")["Manage users"]
+    (size_by_prefix_commands,) = read_command_blocks("docs/guides/monitoring.md")["Database size by prefix"]
     world, begin = new_world(playground, "shared"), time.time()
     world.resize(1)
     desk = DocShell(world, tmp_path)
-    desk.run_and_keep_environment(SETUP_COMMANDS)
-    password = parse_printed_password(desk.run_commands(ADD_USER_COMMANDS))
-    listed, add_admin, remove = MANAGE_USERS_COMMANDS
+    desk.run_and_keep_environment(setup_commands)
+    password = parse_printed_password(desk.run_commands(add_user_commands))
+    listed, add_admin, remove = manage_users_commands
     admin = parse_printed_password(desk.run_commands([add_admin]))
     assert "Authentication is not enabled yet" in desk.run_commands([listed])
-    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="shared\n")
+    desk.run_commands(enable_auth_commands, answers="shared\n")
     write = f"etcdctl --user orders:{password} put /service/orders/leader one"
     assert "OK" in desk.run_commands([write])
     assert "permission denied" in desk.run_commands([f"! {write.replace('/service/orders/', '/service/')}"])
@@ -131,14 +130,14 @@ def test_database_users_are_isolated_and_survive_a_restore(
     world.resize(2)
     assert playground.invoke_function("shared", "Watch/ClusterHealth")["state"] == "healthy"
     snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
-    assert re.search(r"^/service/orders/ +1 +1 ", desk.run_commands(SIZE_BY_PREFIX_COMMANDS), re.MULTILINE)
+    assert re.search(r"^/service/orders/ +1 +1 ", desk.run_commands(size_by_prefix_commands), re.MULTILINE)
     desk.run_commands([remove])
     assert "authentication failed" in desk.run_commands([f"! {write}"])
 
     restored = new_world(playground, "again")
     restored.resize(1, RestoreFrom=snapshot)
     other = DocShell(restored, tmp_path / "again")
-    other.run_and_keep_environment(SETUP_COMMANDS)
+    other.run_and_keep_environment(setup_commands)
     assert "one" in other.run_commands([f"etcdctl --user orders:{password} get /service/orders/leader"])
     assert "/service/orders/" in other.run_commands([listed])
     assert find_files_containing(playground, [password, admin], begin) == []
@@ -209,24 +208,34 @@ def enable_auth(desk: DocShell) -> str:
 
     Unlike on the page, the password contains special characters, which logs may encode in several ways.
     """
-    make, keep, remove = CREATE_SECRET_COMMANDS
+    _, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")["Enable authentication"]
+    (check_certificate_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Shared certificate with a common name"
+    ]
+    create_secret_commands, deploy_user_commands, _ = read_command_blocks("docs/guides/etcd-auth.md")[
+        "Password of the functions"
+    ]
+    make, keep, remove = create_secret_commands
     desk.run_commands([make])
     password = desk.folder / "password"
     assert re.fullmatch("[0-9a-f]{48}", password.read_text())
     password.write_text(PASSWORD)
     desk.run_commands([keep, remove])
-    desk.deploy(DEPLOY_USER_COMMANDS)
+    desk.deploy(deploy_user_commands)
     admin = parse_printed_password(desk.run_commands(["etcd-resize user add admin --root"]))
     assert "O = client" in desk.run_commands(
-        CHECK_CERTIFICATE_COMMANDS, {"/etc/etcd-client/client.pem": '"$ETCDCTL_CERT"'}
+        check_certificate_commands, {"/etc/etcd-client/client.pem": '"$ETCDCTL_CERT"'}
     )
-    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="auth\n")
+    desk.run_commands(enable_auth_commands, answers="auth\n")
     return admin
 
 
 def change_password(desk: DocShell, admin: str) -> None:
+    _, _, change_password_commands = read_command_blocks("docs/guides/etcd-auth.md")[
+        "Password of the functions"
+    ]
     (desk.folder / "password").write_text(CHANGED_PASSWORD)
-    desk.run_commands(CHANGE_PASSWORD_COMMANDS, answers=f"{CHANGED_PASSWORD}\n{CHANGED_PASSWORD}\n{admin}\n")
+    desk.run_commands(change_password_commands, answers=f"{CHANGED_PASSWORD}\n{CHANGED_PASSWORD}\n{admin}\n")
 
 
 def view_as_resizer(world: World) -> ClusterView:

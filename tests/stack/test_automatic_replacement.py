@@ -26,12 +26,6 @@ OLD_IMAGE, NEWER_IMAGE = (
     "ami-0fedcba9876543210",
 )
 
-PAGE = read_command_blocks("docs/guides/replacing.md")
-(ENABLE_REFRESH_COMMANDS,), (PIN_IMAGE_COMMANDS,) = (
-    PAGE["Patch the operating system"],
-    PAGE["Stay on an image"],
-)
-
 
 def fetch_health_report(world: World) -> dict[str, Any]:
     """Request a health report, as a schedule also does every minute."""
@@ -47,6 +41,8 @@ def get_instance_images(world: World) -> set[str]:
 def test_all_members_get_a_newer_image_automatically(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (enable_refresh_commands,) = read_command_blocks("docs/guides/replacing.md")["Patch the operating system"]
+    (pin_image_commands,) = read_command_blocks("docs/guides/replacing.md")["Stay on an image"]
     world = new_world(playground, "patched")
     world.resize(3)
     desk = DocShell(world, tmp_path)
@@ -58,7 +54,7 @@ def test_all_members_get_a_newer_image_automatically(
             "",
             True,
         )
-        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": choose_current_hour_as_refresh_window()})
+        desk.deploy(enable_refresh_commands, {"Tue-03:00": choose_current_hour_as_refresh_window()})
         assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["refreshing"]) == ([], "")
         newest = {images.TRIXIE.get_ssm_parameter_name(): NEWER_IMAGE}
         with world.write_in_background_and_verify(), world.inject_fault("images.json", json.dumps(newest)):
@@ -77,7 +73,7 @@ def test_all_members_get_a_newer_image_automatically(
             assert playground.get_stack_parameters("patched")["AutomaticReplacement"] == "1-all"
             health_role = Role.from_stack(playground, "patched", "Health")
             desk.deploy(
-                PIN_IMAGE_COMMANDS, {"ami-0123456789abcdef0": NEWER_IMAGE, "/etcd/image": "/patched/image"}
+                pin_image_commands, {"ami-0123456789abcdef0": NEWER_IMAGE, "/etcd/image": "/patched/image"}
             )
         report = fetch_health_report(world)
         assert (report["refreshing"], report["warnings"]) == ("off", [])
@@ -94,6 +90,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """The newer archive contains the programs of the known release, so members still report the known version."""
+    (enable_refresh_commands,) = read_command_blocks("docs/guides/replacing.md")["Patch the operating system"]
     known = playground.default_etcd_version
     minor, _, patch = known.rpartition(".")
     newer = f"{minor}.{int(patch) + 1}"
@@ -104,7 +101,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         world.inject_fault("cold", "secured-etcd-health"),
         world.inject_fault("published", f"{newer} {known}"),
     ):
-        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": choose_current_hour_as_refresh_window()})
+        desk.deploy(enable_refresh_commands, {"Tue-03:00": choose_current_hour_as_refresh_window()})
         wait_until(
             lambda: before not in world.machines,
             "the member is replaced",

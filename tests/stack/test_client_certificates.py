@@ -38,21 +38,11 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/guides/tls.md")
-((ADD_COMMAND, LIST_COMMAND, RENEW_COMMAND, REVOKE_OLD_COMMAND),) = PAGE["Application certificates"]
-((REVOKE_COMMAND, DISCONNECT_COMMAND),) = PAGE["Revocation"]
-(RENEW_LEAKED_COMMAND,), (REVOKE_LEAKED_COMMAND,) = read_command_blocks("docs/incidents/leaked-key.md")[
-    "An application's certificate has leaked"
-]
-(RENEW_SHARED_COMMAND,) = read_commands_inline("docs/guides/tls.md", "etcd-resize client")
-(ADD_USER_COMMAND,), (ADD_KUBERNETES_COMMAND,), (ENABLE_AUTH_COMMAND,) = read_command_blocks(
-    "docs/guides/etcd-auth.md"
-)["Enable authentication"]
-
 
 def list_certificates(desk: DocShell) -> list[tuple[str, str]]:
     """Return the name and the state of each certificate."""
-    return [(line.split()[0], line.split()[1]) for line in desk.run_commands([LIST_COMMAND]).splitlines()[1:]]
+    ((_, list_command, _, _),) = read_command_blocks("docs/guides/tls.md")["Application certificates"]
+    return [(line.split()[0], line.split()[1]) for line in desk.run_commands([list_command]).splitlines()[1:]]
 
 
 def build_patroni_client(desk: DocShell, playground: Playground, command: str) -> ClientProgram:
@@ -72,26 +62,31 @@ def build_patroni_client(desk: DocShell, playground: Playground, command: str) -
 def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    ((add_command, _, renew_command, revoke_old_command),) = read_command_blocks("docs/guides/tls.md")[
+        "Application certificates"
+    ]
+    ((revoke_command, disconnect_command),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
+    (renew_shared_command,) = read_commands_inline("docs/guides/tls.md", "etcd-resize client")
     world, begin = new_world(playground, "apps"), time.time()
     world.resize(3)
     desk, everywhere, nowhere = DocShell(world, tmp_path), [True] * 3, [False] * 3
     bystander = build_patroni_client(
         desk, playground, "etcd-resize user add app --prefix /app/ --certificate --folder app"
     )
-    desk.run_commands([ADD_COMMAND])
+    desk.run_commands([add_command])
     old = read_issued_credentials(desk, "orders")
     snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
     with ExitStack() as cleanup:
         cleanup.callback(bystander.tear_down)
         bystander.start()
-        desk.run_commands([RENEW_COMMAND])
+        desk.run_commands([renew_command])
         new, machines_before = read_issued_credentials(desk, "orders"), world.fingerprint_machines()
         assert (
             try_credentials_on_each_member(old, world)
             == try_credentials_on_each_member(new, world)
             == everywhere
         )
-        desk.run_commands([REVOKE_OLD_COMMAND])
+        desk.run_commands([revoke_old_command])
         assert (try_credentials_on_each_member(old, world), try_credentials_on_each_member(new, world)) == (
             nowhere,
             everywhere,
@@ -99,21 +94,21 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
 
         connected = cleanup.enter_context(closing(Connections(lambda: new)))
         assert try_write_to_each_member(connected, world) == everywhere
-        assert "Open connections stay" in desk.run_commands([REVOKE_COMMAND])
+        assert "Open connections stay" in desk.run_commands([revoke_command])
         assert (try_credentials_on_each_member(new, world), try_write_to_each_member(connected, world)) == (
             nowhere,
             everywhere,
         )
         assert world.fingerprint_machines() == machines_before, "an etcd has restarted"
         with world.write_in_background_and_verify():  # This writer uses the shared bundle.
-            desk.run_commands([DISCONNECT_COMMAND])
+            desk.run_commands([disconnect_command])
         assert try_write_to_each_member(connected, world) == nowhere
         bystander.assert_still_writing()
 
-    assert "the certificate of orders is revoked" in desk.run_commands([f"! {RENEW_COMMAND}"])
+    assert "the certificate of orders is revoked" in desk.run_commands([f"! {renew_command}"])
     assert_missed_crl_is_reported_and_repaired(world, desk)
     desk.run_commands([f"etcd-resize restore {snapshot} --yes"])
-    desk.run_commands([RENEW_SHARED_COMMAND])
+    desk.run_commands([renew_shared_command])
     assert (
         try_credentials_on_each_member(new, world),
         try_credentials_on_each_member(read_issued_credentials(desk, "shared"), world),
@@ -126,13 +121,15 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
 
 
 def assert_missed_crl_is_reported_and_repaired(world: World, desk: DocShell) -> None:
-    desk.run_commands([ADD_COMMAND])
+    ((add_command, _, _, _),) = read_command_blocks("docs/guides/tls.md")["Application certificates"]
+    ((revoke_command, _),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
+    desk.run_commands([add_command])
     credentials, warning = (
         read_issued_credentials(desk, "orders"),
         "the revocation list has not reached apps-3,",
     )
     world.kill(3)
-    assert warning in desk.run_commands([f"! {REVOKE_COMMAND}"])
+    assert warning in desk.run_commands([f"! {revoke_command}"])
     world.restart(3)
     world.wait_for_healthy_voters(3)
     assert try_credentials_on_each_member(credentials, world) == [False, False, True]
@@ -178,6 +175,9 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
     etcdctl stands in for kube-apiserver. One certificate is issued before authentication is enabled, and one
     afterwards.
     """
+    ((_,), (add_kubernetes_command,), (enable_auth_command,)) = read_command_blocks(
+        "docs/guides/etcd-auth.md"
+    )["Enable authentication"]
     desk.run_and_keep_environment(
         [
             'eval "$(etcd-resize connect)"',
@@ -185,10 +185,10 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
             "etcd-resize client add billing",
         ]
     )
-    prompt = desk.run_commands([f"! {ENABLE_AUTH_COMMAND}"], answers="no\n")
+    prompt = desk.run_commands([f"! {enable_auth_command}"], answers="no\n")
     assert re.findall(r"^(\w+) would be locked out", prompt, re.MULTILINE) == ["billing", "Kubernetes"]
-    desk.run_commands([f"{ADD_KUBERNETES_COMMAND} --folder k8s", "etcd-resize client revoke billing"])
-    prompt = desk.run_commands([ENABLE_AUTH_COMMAND], answers="apps\n")
+    desk.run_commands([f"{add_kubernetes_command} --folder k8s", "etcd-resize client revoke billing"])
+    prompt = desk.run_commands([enable_auth_command], answers="apps\n")
     assert ("locked out" in prompt, "/registry/" in prompt) == (False, False)
     desk.run_commands(
         ["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"]
@@ -214,6 +214,13 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
 def test_application_with_a_secret_survives_a_ca_rotation(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    ((_, _, renew_command, _),) = read_command_blocks("docs/guides/tls.md")["Application certificates"]
+    ((renew_leaked_command,), (revoke_leaked_command,)) = read_command_blocks("docs/incidents/leaked-key.md")[
+        "An application's certificate has leaked"
+    ]
+    ((add_user_command,), (_,), (_,)) = read_command_blocks("docs/guides/etcd-auth.md")[
+        "Enable authentication"
+    ]
     if not shutil.which("jq"):
         pytest.skip("the command that reads the secret needs jq")
     world = new_world(playground, "secrets")
@@ -226,13 +233,13 @@ def test_application_with_a_secret_survives_a_ca_rotation(
         desk.run_commands([line], {DOCUMENTED_BUNDLE_FOLDER: str(tmp_path)})
         return read_credentials(tmp_path)
 
-    first = install_bundle(f"{ADD_USER_COMMAND} --secret etcd/orders")
+    first = install_bundle(f"{add_user_command} --secret etcd/orders")
     desk.run_commands(["etcd-resize client add leaked", "etcd-resize client add forgotten"])
     assert "does not belong to this client" in desk.run_commands(
         ["! etcd-resize client add other --secret etcd/orders"]
     )
     desk.deploy(["etcd-resize deploy TlsAuthorities=1,2"])
-    second = install_bundle(RENEW_COMMAND)
+    second = install_bundle(renew_command)
     assert (
         try_credentials_on_each_member(first, world)
         == try_credentials_on_each_member(second, world)
@@ -240,7 +247,7 @@ def test_application_with_a_secret_survives_a_ca_rotation(
     )
     desk.run_commands(["etcd-resize client renew leaked"])
     desk.deploy(["etcd-resize deploy TlsAuthorities=2,1"])
-    third = install_bundle(RENEW_COMMAND)
+    third = install_bundle(renew_command)
     assert (
         try_credentials_on_each_member(second, world)
         == try_credentials_on_each_member(third, world)
@@ -255,8 +262,8 @@ def test_application_with_a_secret_survives_a_ca_rotation(
         [True],
     )
     assert "forgotten cannot connect" in desk.run_commands(["etcd-resize status"])
-    fourth = install_bundle(RENEW_LEAKED_COMMAND)
-    assert "Restarted secrets-1" in desk.run_commands([REVOKE_LEAKED_COMMAND])
+    fourth = install_bundle(renew_leaked_command)
+    assert "Restarted secrets-1" in desk.run_commands([revoke_leaked_command])
     assert (try_credentials_on_each_member(third, world), try_credentials_on_each_member(fourth, world)) == (
         [False],
         [True],
@@ -268,17 +275,21 @@ def test_application_with_a_secret_survives_a_ca_rotation(
 def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificate(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    ((add_command, list_command, _, _),) = read_command_blocks("docs/guides/tls.md")[
+        "Application certificates"
+    ]
+    ((revoke_command, _),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
     world = new_world(playground, "typos")
     world.resize(1)
     desk = DocShell(world, tmp_path / "desk")
-    desk.run_commands([ADD_COMMAND, "etcd-resize user add db --prefix /db/"])
+    desk.run_commands([add_command, "etcd-resize user add db --prefix /db/"])
     snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
 
     def capture_state() -> object:
         secrets = playground.client("secretsmanager").list_secrets()["SecretList"]
         folders = [path for path in tmp_path.rglob("*") if path.is_dir()]
         return (
-            desk.run_commands([LIST_COMMAND, "etcd-resize user list"]),
+            desk.run_commands([list_command, "etcd-resize user list"]),
             [secret["Name"] for secret in secrets],
             folders,
         )
@@ -299,7 +310,7 @@ def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificat
         assert reason in desk.run_commands([f"! etcd-resize {arguments}"]).splitlines()[0]
     assert capture_state() == before
 
-    desk.run_commands([REVOKE_COMMAND])
+    desk.run_commands([revoke_command])
     other = new_world(playground, "typos-2")
     desk.run_commands([f"etcd-resize restore {snapshot} --stack typos-2 ClusterName=typos-2 ClusterSize=1 …"])
     new_bundle = other.client_bundle()

@@ -13,13 +13,11 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks, read_patroni_samples
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.patroni.servers import Primary, Settings
 from tests.support.processes.clients import (
-    BY_NAME,
-    BY_SRV,
     DOCUMENTED_BUNDLE_FOLDER,
-    ETCDCTL,
     GO,
     JAVA,
     NODE,
@@ -59,6 +57,7 @@ class Client(Protocol):
 
 def change_cluster_and_check_clients(world: World, desk: DocShell, clients: Sequence[Client]) -> None:
     """Grow a cluster of one member, replace its members, and shrink it. Assert that the clients keep working."""
+    (etcdctl_commands,) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
     playground, bundle = world.playground, str(desk.folder / "etcd-client")
 
     def assert_clients_work(*, restart: bool = False) -> None:
@@ -67,7 +66,7 @@ def change_cluster_and_check_clients(world: World, desk: DocShell, clients: Sequ
             if restart:
                 client.restart()
                 client.assert_still_writing()
-        members = desk.run_commands(ETCDCTL, {DOCUMENTED_BUNDLE_FOLDER: bundle})
+        members = desk.run_commands(etcdctl_commands, {DOCUMENTED_BUNDLE_FOLDER: bundle})
         assert members.count(", started, ") == len(world.machines)
 
     world.resize(3)
@@ -96,7 +95,10 @@ def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_
         Primary(
             Settings(name, fill_placeholders(etcd), in_vpc=playground.in_vpc_prefix), tmp_path / name, address
         )
-        for name, etcd, address in (("by-srv", BY_SRV, addresses[0]), ("by-name", BY_NAME, addresses[1]))
+        for name, etcd, address in (
+            ("by-srv", read_patroni_samples().by_srv, addresses[0]),
+            ("by-name", read_patroni_samples().by_name, addresses[1]),
+        )
     )
     go, python = build_go_client(tmp_path / "go", fill_placeholders(GO)), tmp_path / "client.py"
     python.write_text(fill_placeholders(PYTHON) + PYTHON_WRITER_SOURCE, encoding="utf-8")

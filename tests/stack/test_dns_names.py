@@ -30,8 +30,6 @@ from tests.support.stacks.permissions import Role
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
 
-(LOOKUP_COMMANDS,) = read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"]
-(DISCOVERY_SRV_COMMAND,) = read_commands_inline("docs/guides/clients.md", "etcdctl --discovery-srv")
 DOMAIN = "named.internal"
 DNS_NAMES = (DOMAIN, *(f"named-{number}.{DOMAIN}" for number in (1, 2, 3)))
 
@@ -125,6 +123,10 @@ def build_expected_records(world: World) -> Mapping[str, list[str]]:
 def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (lookup_commands,), (discovery_srv_command,) = (
+        read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"],
+        read_commands_inline("docs/guides/clients.md", "etcdctl --discovery-srv"),
+    )
     world = new_world(playground, "named")
     world.resize(3)
     outputs = playground.get_outputs("named")
@@ -134,13 +136,13 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     assert resolve_all_names(playground) == build_expected_records(world)
     desk = DocShell(world, tmp_path)
     actual = desk.run_commands(
-        LOOKUP_COMMANDS, {".playground/in-vpc": playground.in_vpc_prefix[0], "etcd.internal": DOMAIN}
+        lookup_commands, {".playground/in-vpc": playground.in_vpc_prefix[0], "etcd.internal": DOMAIN}
     )
     assert actual.split()[0] in {machine.address for machine in world.machines}
     desk.run_commands([outputs["ClientBundleCommand"]])
     bundle = "--cacert=etcd-client/ca.pem --cert=etcd-client/client.pem --key=etcd-client/client-key.pem"
     by_srv, by_names = (
-        f"{DISCOVERY_SRV_COMMAND}={DOMAIN} {bundle}",
+        f"{discovery_srv_command}={DOMAIN} {bundle}",
         f"etcdctl --endpoints={endpoints} {bundle}",
     )
     desk.run_commands([f"{by_srv} put kept yes"])

@@ -24,7 +24,6 @@ from tests.support.stacks.dns_lookup import resolve_endpoint_addresses
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 NewWorld = Callable[[Playground, str], World]
-PAGE = read_command_blocks("examples/README.md")
 SINGLE_MEMBER = {"ClusterSize=3": "ClusterSize=1"}
 """One member tests the same behavior as three, but faster."""
 RELEASE_0_2_DEPLOY_COMMANDS = ["sam deploy --stack-name plain --parameter-overrides ClusterSize=1"]
@@ -69,7 +68,10 @@ def test_cluster_in_its_own_vpc_is_resized_through_the_parent_stack(
 ) -> None:
     world = new_world(playground, "vpc")
     desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
-    (new,), (_, larger) = PAGE["With the service role"], PAGE["Cluster with its own VPC"]
+    (new,), (_, larger) = (
+        read_command_blocks("examples/README.md")["With the service role"],
+        read_command_blocks("examples/README.md")["Cluster with its own VPC"],
+    )
     vpc_cidr = ipaddress.ip_network(f"{playground.network}.128.0/20")
     substitutions = {**SINGLE_MEMBER, "10.0.0.0/20": str(vpc_cidr), "123456789012": "000000000000"}
     with pytest.raises(AssertionError, match="ROLLBACK_COMPLETE"):
@@ -106,9 +108,9 @@ def test_second_stack_joins_and_leaves_a_plain_cluster_but_cannot_reuse_a_name(
     world, other = new_world(playground, "plain"), new_world(playground, "more")
     desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
     playground.delete_s3_endpoint()  # The example creates the endpoint.
-    (plain,) = PAGE["Without TLS"]
-    (join,) = PAGE["Join an existing cluster"]
-    (why,) = PAGE["A deployment fails"]
+    (plain,) = read_command_blocks("examples/README.md")["Without TLS"]
+    (join,) = read_command_blocks("examples/README.md")["Join an existing cluster"]
+    (why,) = read_command_blocks("examples/README.md")["A deployment fails"]
     desk.deploy(plain, SINGLE_MEMBER)
     run_etcdctl(desk, world, "put kept yes")
     before = world.fingerprint_machines()
@@ -147,7 +149,7 @@ def test_members_on_flatcar_boot_from_an_ignition_document(
     world = new_world(playground, "flatcar")
     desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
     playground.delete_s3_endpoint()  # The example creates the endpoint.
-    (flatcar,) = PAGE["Flatcar"]
+    (flatcar,) = read_command_blocks("examples/README.md")["Flatcar"]
     image = "ami-0fedcba9876543210"
     subnets = playground.nat_subnet_ids  # The page requires a NAT gateway.
     route_table = next(

@@ -40,10 +40,6 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("docs/guides/migrating.md")
-(JOIN_COMMANDS,) = PAGE["Add members to an existing cluster"]
-(JOIN_TLS_COMMANDS,) = PAGE["With TLS"]
-(ADD_ONE_MEMBER_COMMANDS,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
 EXAMPLE_ENDPOINTS = "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379"
 EXAMPLE_TLS_ENDPOINTS = "https://10.0.0.5:2379,https://10.0.0.6:2379"
 MIGRATED_MEMBER_NAMES = ["moved-1", "moved-2", "moved-3"]
@@ -80,11 +76,12 @@ def write_test_keys(cluster: UnmanagedCluster) -> None:
 def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
     playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path
 ) -> None:
+    (join_commands,) = read_command_blocks("docs/guides/migrating.md")["Add members to an existing cluster"]
     write_test_keys(three)
     before = capture_cluster_state(three)
     pids = [member.process.pid for member in three.members]
     world = new_world(playground, "core")
-    DocShell(world, tmp_path).deploy(JOIN_COMMANDS, {EXAMPLE_ENDPOINTS: ",".join(three.endpoints)})
+    DocShell(world, tmp_path).deploy(join_commands, {EXAMPLE_ENDPOINTS: ",".join(three.endpoints)})
     assert world.list_member_names(three.endpoints) == ["core-1", "instance1", "instance2", "instance3"]
     assert capture_cluster_state(three) == before
     outputs = playground.get_outputs("core")
@@ -121,6 +118,7 @@ def test_a_cluster_moves_into_the_stack_while_a_client_writes(
     playground: Playground, three: UnmanagedCluster, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The test runs the commands of docs/guides/migrating.md."""
+    (join_commands,) = read_command_blocks("docs/guides/migrating.md")["Add members to an existing cluster"]
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     world = new_world(playground, "moved")
@@ -130,7 +128,7 @@ def test_a_cluster_moves_into_the_stack_while_a_client_writes(
         ",".join(f"http://{name}.moved.internal:2379" for name in MIGRATED_MEMBER_NAMES),
     )
     with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": old}):
-        desk.deploy(adapt_commands(JOIN_COMMANDS), {EXAMPLE_ENDPOINTS: old})
+        desk.deploy(adapt_commands(join_commands), {EXAMPLE_ENDPOINTS: old})
     with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": new}):
         desk.run_commands(["etcd-resize adopt --yes"])
     assert world.list_member_names() == MIGRATED_MEMBER_NAMES
@@ -143,6 +141,7 @@ def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The test runs the page's commands. The clients keep their certificates, and only their endpoints change."""
+    (join_tls_commands,) = read_command_blocks("docs/guides/migrating.md")["With TLS"]
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     existing, bundle = Issuer("theirs", tmp_path / "theirs"), tmp_path / "bundle"
@@ -194,7 +193,7 @@ def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
         old = ",".join(member.client_url for member in members)
         with run_writers(tmp_path / "before", rf"{addresses[0][:-1]}\g<1>", ETCDCTL_ENDPOINTS=old):
             desk.deploy(
-                adapt_commands(JOIN_TLS_COMMANDS), {"my-bucket": "moving", EXAMPLE_TLS_ENDPOINTS: old}
+                adapt_commands(join_tls_commands), {"my-bucket": "moving", EXAMPLE_TLS_ENDPOINTS: old}
             )
         with run_writers(
             tmp_path / "after", r"moved-\g<1>.moved.internal", ETCDCTL_DISCOVERY_SRV="moved.internal"
@@ -212,6 +211,7 @@ def test_separate_stack_adds_a_member_through_another_stacks_function(
     playground: Playground, new_world: NewWorld, tmp_path: Path, tls: str
 ) -> None:
     """The test runs the commands of examples/README.md."""
+    (add_one_member_commands,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
     world, extra_stack = new_world(playground, f"tls-{tls}"), new_world(playground, f"more-{tls}")
     world.resize(1, Tls=tls)
     outputs, before = playground.get_outputs(world.stack), world.fingerprint_machines()
@@ -227,7 +227,7 @@ def test_separate_stack_adds_a_member_through_another_stacks_function(
     }
     desk = DocShell(extra_stack, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
     with world.write_in_background_and_verify():
-        desk.deploy(ADD_ONE_MEMBER_COMMANDS, substitutions)
+        desk.deploy(add_one_member_commands, substitutions)
         assert world.list_member_names() == [extra_stack.stack, f"{world.stack}-1"]
         if playground.in_vpc_prefix:
             members = [machine.address for stack in (world, extra_stack) for machine in stack.machines]

@@ -18,7 +18,6 @@ from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 
-((DELETE_COMMAND,),) = read_command_blocks("docs/incidents/failed-deletion.md")["Deletion fails"]
 COMMAND_THAT_NEEDS_FUNCTIONS_PATTERN = re.compile(
     r"etcd-resize (--stack \S+ )?(repair|deploy|restart|replace|snapshot)"
 )
@@ -28,6 +27,7 @@ def test_printed_steps_save_a_parked_cluster_whose_deletion_has_failed(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """The operator has no certificate yet, and EC2 protects the instance only because the deletion was refused."""
+    ((delete_command,),) = read_command_blocks("docs/incidents/failed-deletion.md")["Deletion fails"]
     world = new_world(playground, "parked")
     world.resize(1, ProtectMachines="false")
     put_key(world, b"kept")
@@ -40,7 +40,7 @@ def test_printed_steps_save_a_parked_cluster_whose_deletion_has_failed(
     desk = DocShell(world, tmp_path).use_policy("on-call")
     status, why, refusal = (
         desk.run_commands([command])
-        for command in ("! etcd-resize status", "etcd-resize why", f"! {DELETE_COMMAND}")
+        for command in ("! etcd-resize status", "etcd-resize why", f"! {delete_command}")
     )
     for message in (world.failure_reason, status, why, refusal):
         assert FAILED_DELETION_PAGE in message

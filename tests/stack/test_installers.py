@@ -32,10 +32,6 @@ from tests.support.processes.installers import (
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
-PAGE = read_command_blocks("docs/guides/migrating.md")
-(IMPORT_CRL_COMMANDS,) = PAGE["Import the revocation list"]
-(SNAPSHOT_COMMANDS,) = PAGE["Migrate through a snapshot"]
-
 
 def format_parameters(world: World, **parameters: str) -> str:
     """Format the command's arguments for a new stack with one member."""
@@ -86,6 +82,7 @@ def test_clients_use_the_new_member_with_unchanged_credentials(
 def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_ca(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (import_crl_commands,) = read_command_blocks("docs/guides/migrating.md")["Import the revocation list"]
     world = new_world(playground, "join-revoked")
     desk = DocShell(world, tmp_path / "desk")
     for name, issuer in (("root", "root"), ("ca", "root")):
@@ -94,7 +91,7 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         parameters = old.prepare_join_parameters(playground)
         write_revocation_list(desk.folder, "client")
         desk.run_commands(
-            IMPORT_CRL_COMMANDS, {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]}
+            import_crl_commands, {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]}
         )
         deploy = f"etcd-resize deploy {format_parameters(world, **parameters)}"
         assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])
@@ -109,6 +106,7 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
 def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (snapshot_commands,) = read_command_blocks("docs/guides/migrating.md")["Migrate through a snapshot"]
     world = new_world(playground, "migrated")
     desk = DocShell(world, tmp_path / "desk")
     issue_certificate(tmp_path, "jwt", "jwt")
@@ -122,7 +120,7 @@ def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
         setup = f"export ETCDCTL_ENDPOINTS={old.endpoints[0]} ETCDCTL_USER=root:{ROOT_PASSWORD}"
         parameters = format_parameters(world, Tls="off", EtcdUser="root", EtcdPasswordSecret=secret)
         desk.deploy(
-            [setup, *SNAPSHOT_COMMANDS],
+            [setup, *snapshot_commands],
             {"my-bucket": secret, "--stack migrated": f"--stack migrated {parameters}"},
         )
     new_urls = [f"http://{world.machines[0].address}:2379"]

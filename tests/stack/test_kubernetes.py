@@ -22,12 +22,11 @@ from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.memory_disk import move_data_to_memory_disk
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_patroni_samples
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.patroni.servers import Primary, Settings
 from tests.support.processes import kubernetes
 from tests.support.processes.clients import (
-    BY_NAME,
     DOCUMENTED_BUNDLE_FOLDER,
     GO,
     GO_LEASE_KEEPER_SOURCE,
@@ -39,11 +38,6 @@ from tests.support.processes.kubernetes import ApiServer, Traffic
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 
-(KUBEADM_CONFIG,) = read_code_samples("docs/guides/kubernetes.md", "yaml")
-(ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/guides/kubernetes.md")["Configure kubeadm"]
-(RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/guides/kubernetes.md")[
-    "Change the certificate authority"
-]
 MEMBER_DISK_BYTES = 4 * 1024**3
 """Room for a database of 1 GB, its write-ahead log, and the copy that a defragmentation writes."""
 LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
@@ -54,6 +48,7 @@ class KubernetesStack:
     """The stack ``etcd`` of the documentation, with Kubernetes and a service registry as its clients."""
 
     def __init__(self, world: World, folder: Path, addresses: list[str], cleanup: ExitStack) -> None:
+        (kubeadm_config,) = read_code_samples("docs/guides/kubernetes.md", "yaml")
         self.world, self.desk, self._addresses, self._cleanup = (
             world,
             DocShell(world, folder),
@@ -66,7 +61,7 @@ class KubernetesStack:
         )
         """The folders that contain the shared bundle and the certificate of Kubernetes."""
         in_vpc = world.playground.in_vpc_prefix
-        self._kubeadm = KUBEADM_CONFIG.replace(DOCUMENTED_BUNDLE_FOLDER, self._kubernetes_bundle_folder)
+        self._kubeadm = kubeadm_config.replace(DOCUMENTED_BUNDLE_FOLDER, self._kubernetes_bundle_folder)
         self.server = ApiServer(self._kubeadm, folder / "kubernetes", addresses.pop(), in_vpc)
         self._lease_log = folder / "leases.log"
         registry = build_go_client(
@@ -85,11 +80,12 @@ class KubernetesStack:
         With ``own_disks``, each member keeps its data in memory. On a shared disk, one member's defragmentation or
         another test can stall the log of all members for longer than a short lease lasts. On AWS, each has a volume.
         """
+        (add_certificate_commands,) = read_command_blocks("docs/guides/kubernetes.md")["Configure kubeadm"]
         self.world.resize(3, StabilizationSeconds="5", TimeoutSeconds="600", **parameters)
         if own_disks:
             for number in (1, 2, 3):
                 self._cleanup.enter_context(move_data_to_memory_disk(self.world, number, MEMBER_DISK_BYTES))
-        self.start_clients(ADD_CERTIFICATE_COMMANDS)
+        self.start_clients(add_certificate_commands)
 
     def start_clients(self, commands: list[str], **registry: str) -> None:
         """Write the certificates of both clients and restart them. ``commands`` write those of Kubernetes."""
@@ -108,7 +104,7 @@ class KubernetesStack:
         """
         login = self._add_user("orders", "/service/orders/")
         etcd = (
-            BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, self._shared_bundle_folder)
+            read_patroni_samples().by_name.replace(DOCUMENTED_BUNDLE_FOLDER, self._shared_bundle_folder)
             + f"  username: orders\n  password: {login}\n"
         )
         settings = Settings("orders", etcd, in_vpc=self.world.playground.in_vpc_prefix)
@@ -280,6 +276,9 @@ def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: 
 def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_ca_rotation(
     cluster: KubernetesStack,
 ) -> None:
+    (renew_certificate_commands,) = read_command_blocks("docs/guides/kubernetes.md")[
+        "Change the certificate authority"
+    ]
     for version in tools.SUPPORTED_ETCD_VERSIONS:
         require_etcd(version)
     first, *newer = map(cluster.world.playground.format_etcd_version_parameter, tools.SUPPORTED_ETCD_VERSIONS)
@@ -288,7 +287,7 @@ def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_ca_rotation(
         cluster.run_changes(f"upgrade {version}")
     for authorities in ("1,2", "2,1", "2"):
         cluster.run_changes(f"deploy TlsAuthorities={authorities}")
-        cluster.start_clients(RENEW_CERTIFICATE_COMMANDS, LEASES="continue")
+        cluster.start_clients(renew_certificate_commands, LEASES="continue")
     # This restarts each member.
     cluster.run_changes("client add other", "client revoke other --disconnect")
 

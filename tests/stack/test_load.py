@@ -15,8 +15,6 @@ from playground.host import control_groups
 from tests.support.checkout.doc_pages import read_commands_inline
 from tests.support.stacks.on_call import OnCallSession, fill_database
 
-(COMPACT_COMMAND,) = read_commands_inline("docs/incidents/database-full.md", "etcd-resize defragment")
-
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
 FROZEN_SECONDS, THAWED_SECONDS = 0.57, 0.03
@@ -32,10 +30,11 @@ def night(
 
 
 def test_history_that_fills_the_quota_is_compacted_and_then_shortened(night: OnCallSession) -> None:
+    (compact_command,) = read_commands_inline("docs/incidents/database-full.md", "etcd-resize defragment")
     fill_database(night, key_count=1)
     advice = re.search(r"keep less history after the compaction with (.+)", night.run_status())
     assert advice
-    assert night.follow_advice() == [COMPACT_COMMAND] == ["etcd-resize defragment --compact"]
+    assert night.follow_advice() == [compact_command] == ["etcd-resize defragment --compact"]
     night.desk.run_commands(["etcdctl put works again", advice[1]])
     assert night.run_status().startswith("night is fine")
 

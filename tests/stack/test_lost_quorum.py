@@ -20,14 +20,6 @@ from tests.support.stacks.manual_changes import force_new_cluster_without_system
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
-REPAIR_BLOCKS = read_command_blocks("docs/reference/earlier-releases.md")["Repair a lost quorum by hand"]
-COPY_DATA_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Rescue the data of a member"]
-FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS = REPAIR_BLOCKS
-WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = read_command_blocks("docs/incidents/manual-repair.md")[
-    "Log in to an instance"
-]
-(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/reference/earlier-releases.md", "systemctl disable")
-
 
 @pytest.fixture
 def somewhere(request: pytest.FixtureRequest) -> Playground:
@@ -47,24 +39,37 @@ def fetch_cluster_state(world: World) -> str:
 
 def force_new_cluster(world: World, machine: Machine) -> None:
     """Make this machine the only member, as the page describes. Without systemd, act on the etcd process."""
+    force_new_cluster_commands, _ = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Repair a lost quorum by hand"
+    ]
+    copy_data_commands, _ = read_command_blocks("docs/incidents/manual-repair.md")[
+        "Rescue the data of a member"
+    ]
     if machine.kind == "process":
         force_new_cluster_without_systemd(world, machine)
     else:
-        run_on_machine(machine, *COPY_DATA_COMMANDS)
-        run_on_machine(machine, *FORCE_NEW_CLUSTER_COMMANDS)
+        run_on_machine(machine, *copy_data_commands)
+        run_on_machine(machine, *force_new_cluster_commands)
 
 
 def disable_member(world: World, machine: Machine) -> None:
     """Stop the member permanently, as the page describes. Without systemd, turn off the machine."""
+    (disable_etcd_command,) = read_commands_inline("docs/reference/earlier-releases.md", "systemctl disable")
     if machine.kind == "process":
         world.playground.kill(machine)
     else:
-        run_on_machine(machine, DISABLE_ETCD_COMMAND)
+        run_on_machine(machine, disable_etcd_command)
 
 
 def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     somewhere: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    _, replace_commands = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Repair a lost quorum by hand"
+    ]
+    write_login_commands, set_user_data_commands = read_command_blocks("docs/incidents/manual-repair.md")[
+        "Log in to an instance"
+    ]
     playground, world = somewhere, new_world(somewhere, "lost")
     world.resize(3)
     first, survivor, last = world.machines
@@ -75,7 +80,7 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     playground.kill(first)
     assert fetch_cluster_state(world) == "unavailable"
     desk = DocShell(world, tmp_path).use_policy("on-call")
-    desk.run_commands([*WRITE_LOGIN_COMMANDS, *SET_USER_DATA_COMMANDS], {"AAAA…": "AAAA", "etcd-2": "lost-1"})
+    desk.run_commands([*write_login_commands, *set_user_data_commands], {"AAAA…": "AAAA", "etcd-2": "lost-1"})
     assert world.machines[0].user_data == (tmp_path / "login.txt").read_bytes()
     world.kill(1)
     desk.run_commands(["etcd-resize restart lost-1"])
@@ -89,7 +94,7 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     )
     if last.kind != "process":  # Its agent still runs, and is new enough to save the data.
         assert "is saved in s3://" in desk.run_commands(["etcd-resize repair --yes || true"])
-    desk.deploy(REPLACE_COMMANDS, {"etcd-1 etcd-3": "lost-1 lost-3"})
+    desk.deploy(replace_commands, {"etcd-1 etcd-3": "lost-1 lost-3"})
 
     world.wait_for_healthy_voters(3)
     assert connections.read(world.endpoints[-1], b"kept", b"kepu", 5) == {b"kept": b"value"}

@@ -20,11 +20,6 @@ from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_client
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
-PAGE = read_command_blocks("docs/guides/snapshots.md")
-((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]
-(BUCKET_POLICY_COMMANDS,) = PAGE["Restrict who can read the copies"]
-(RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
-
 
 class StaticClient:
     """A client that is never reconfigured. It keeps the certificate that it downloaded, and one DNS name."""
@@ -73,19 +68,26 @@ def assert_other_readers_are_denied(playground: Playground) -> None:
 def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_another_region(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    ((*create_bucket_commands, deploy_command, snapshot_command),) = read_command_blocks(
+        "docs/guides/snapshots.md"
+    )["Copy snapshots to another region"]
+    (bucket_policy_commands,) = read_command_blocks("docs/guides/snapshots.md")[
+        "Restrict who can read the copies"
+    ]
+    (restore_commands,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
     lost = new_world(playground, "far")
     desk = DocShell(lost, tmp_path / "desk")
     substitutions = {"123456789012": playground.client("sts").get_caller_identity()["Account"]}
     substitutions |= {"role/on-call": "role/far-on-call", "role/etcd*": "role/far*"}
     desk.run_commands(
-        ["export AWS_ACCESS_KEY_ID=222222222222", *CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
+        ["export AWS_ACCESS_KEY_ID=222222222222", *create_bucket_commands, *bucket_policy_commands],
         substitutions,
     )
     lost.resize(1)
-    desk.run_commands([DEPLOY_COMMAND])
+    desk.run_commands([deploy_command])
     client = StaticClient(lost, tmp_path / "client")
     client.run_etcdctl(lost, "put", "k", "before")
-    desk.run_commands([SNAPSHOT_COMMAND])
+    desk.run_commands([snapshot_command])
     desk.run_commands([f"etcd-resize client add {name} --folder {name}" for name in ("orders", "leaked")])
     desk.run_commands(["etcd-resize client revoke leaked"])
     assert "The newest copy of a snapshot in another region or account is 0" in desk.run_commands(
@@ -96,7 +98,7 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
 
     restored = new_world(playground.with_region("eu-west-1"), "far")
     create_role(playground, "far-on-call", ADMINISTRATOR_POLICY)
-    desk.run_commands(["export AWS_SESSION_TOKEN=role/far-on-call", *RESTORE_COMMANDS])
+    desk.run_commands(["export AWS_SESSION_TOKEN=role/far-on-call", *restore_commands])
     assert len({world.playground.get_physical_ids("far")["ProviderRole"] for world in (lost, restored)}) == 2
     assert client.run_etcdctl(restored, "get", "k", "--print-value-only") == "before\n"
     client.run_etcdctl(restored, "put", "k", "after")

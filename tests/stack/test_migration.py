@@ -29,14 +29,6 @@ from tests.support.processes.kubernetes import ApiServer, Traffic
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1800)]
 
-PAGE = read_command_blocks("docs/guides/migrating.md")
-((PREVIEW_COMMAND, ADOPT_COMMAND),) = PAGE["Move a cluster into a stack"]
-(IMPORT_COMMANDS,) = PAGE["The import of the CA"]
-(OWN_CA_COMMANDS,) = PAGE["A new cluster with your own CA"]
-GET_CA_COMMANDS, ISSUE_COMMANDS, ADD_COMMANDS, START_COMMAND, PROMOTE_COMMANDS, LEAVE_COMMANDS = PAGE[
-    "Move a cluster out of a stack"
-]
-(COPY_BUCKET_COMMANDS,) = read_command_blocks("docs/guides/snapshots.md")["Copy snapshots to another region"]
 MEMBER_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
 PEER_NOTICE = "do not check their peers' names"
 
@@ -92,12 +84,13 @@ def run_until_accepted(shell: DocShell, lines: Sequence[str], replacements: dict
 def test_adopted_cluster_can_be_restored_in_place(
     world: World, shell: DocShell, cleanup: ExitStack, tmp_path: Path
 ) -> None:
+    ((_, adopt_command),) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
     old = cleanup.enter_context(run_installer_cluster(KUBEADM, world.playground, tmp_path / "old", size=1))
     old.run_etcdctl("put", "key", "before")
     parameters = old.prepare_join_parameters(world.playground)
     world.resize(1, **parameters)
     machines = world.fingerprint_machines()
-    printed = shell.use_policy("deploy").run_commands([ADOPT_COMMAND], answers="etcd\n")
+    printed = shell.use_policy("deploy").run_commands([adopt_command], answers="etcd\n")
     preview = printed.partition("Type the name")[0]
     for text in (
         "no client was seen",
@@ -122,6 +115,9 @@ def test_adopted_cluster_can_be_restored_in_place(
 def test_patroni_keeps_its_primary_while_a_pigsty_cluster_is_adopted(
     world: World, shell: DocShell, cleanup: ExitStack, addresses: list[str], tmp_path: Path
 ) -> None:
+    ((preview_command, adopt_command),) = read_command_blocks("docs/guides/migrating.md")[
+        "Move a cluster into a stack"
+    ]
     old = cleanup.enter_context(run_installer_cluster(PIGSTY, world.playground, tmp_path / "old"))
     old.add_user("pg-meta", "secret", "/service/pg-meta/")
 
@@ -141,7 +137,7 @@ def test_patroni_keeps_its_primary_while_a_pigsty_cluster_is_adopted(
     cleanup.callback(primary.tear_down)
     primary.start()
     world.resize(3, **old.prepare_join_parameters(world.playground))
-    assert "clients still use old-" in shell.run_commands([f"! {ADOPT_COMMAND} --yes"])
+    assert "clients still use old-" in shell.run_commands([f"! {adopt_command} --yes"])
 
     primary.run_commands(["patronictl pause --wait"])
     section = build_etcd_section(list_new_endpoints(world, old), use_proxies=True)
@@ -149,11 +145,11 @@ def test_patroni_keeps_its_primary_while_a_pigsty_cluster_is_adopted(
     primary.stop()
     primary.start()
     primary.run_commands(["patronictl resume --wait"])
-    shell.run_commands([PREVIEW_COMMAND])
+    shell.run_commands([preview_command])
     assert len(list_members(world, old)) == 6
-    shell.run_commands([ADOPT_COMMAND], answers="etcd\n")
+    shell.run_commands([adopt_command], answers="etcd\n")
     assert sorted(list_members(world, old)) == MEMBER_NAMES
-    assert "nothing to adopt" in shell.run_commands([ADOPT_COMMAND])
+    assert "nothing to adopt" in shell.run_commands([adopt_command])
 
     shell.run_commands(["etcd-resize replace --all"])
     assert PEER_NOTICE not in shell.run_commands(["etcd-resize status"])
@@ -166,6 +162,7 @@ def test_kubernetes_loses_no_write_while_a_kubeadm_cluster_is_adopted(
     world: World, shell: DocShell, cleanup: ExitStack, addresses: list[str], tmp_path: Path
 ) -> None:
     """The control plane moves one server at a time, and the first attempt at the adoption ends after one removal."""
+    ((_, adopt_command),) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
     playground = world.playground
     old = cleanup.enter_context(run_installer_cluster(KUBEADM, playground, tmp_path / "old"))
 
@@ -191,7 +188,7 @@ def test_kubernetes_loses_no_write_while_a_kubeadm_cluster_is_adopted(
     first = start_server("first", old.endpoints)
     with Traffic(first, "join") as joining:
         world.resize(3, **old.prepare_join_parameters(playground))
-        assert "clients still use old-" in shell.run_commands([f"! {ADOPT_COMMAND} --yes"])
+        assert "clients still use old-" in shell.run_commands([f"! {adopt_command} --yes"])
         second = start_server("second", list_new_endpoints(world, old))
     first.kill()
     with Traffic(second, "adopt") as adopting:
@@ -200,7 +197,7 @@ def test_kubernetes_loses_no_write_while_a_kubeadm_cluster_is_adopted(
             "etcd", "Watch/ClusterMaintenance", {"action": "remove-old-member", "members": old_ids}
         )
         assert len(list_members(world, old)) == 5
-        shell.run_commands([ADOPT_COMMAND], answers="etcd\n")
+        shell.run_commands([adopt_command], answers="etcd\n")
     assert world.list_member_names() == MEMBER_NAMES
     assert joining.given_up == adopting.given_up == []
     assert {*joining.acknowledged, *adopting.acknowledged} <= second.read_stored_names()
@@ -210,6 +207,7 @@ def test_kubernetes_loses_no_write_while_a_kubeadm_cluster_is_adopted(
 def test_import_survives_a_rollback_and_allows_a_repair_and_a_new_ca(
     world: World, shell: DocShell, cleanup: ExitStack, tmp_path: Path
 ) -> None:
+    (import_commands,) = read_command_blocks("docs/guides/migrating.md")["The import of the CA"]
     old = cleanup.enter_context(run_installer_cluster(KUBEADM, world.playground, tmp_path / "old", size=1))
     world.resize(2, **old.prepare_join_parameters(world.playground))
     event = {"action": "remove-old-member", "members": [list_members(world, old)["old-1"]]}
@@ -221,7 +219,7 @@ def test_import_survives_a_rollback_and_allows_a_repair_and_a_new_ca(
     assert "although its cluster has no other members" in shell.run_commands(
         [f"! etcd-resize restore {snapshot} --yes"]
     )
-    assert SHARED_CA_WARNING in shell.deploy(IMPORT_COMMANDS)
+    assert SHARED_CA_WARNING in shell.deploy(import_commands)
     assert world.fingerprint_machines() == machines
 
     old.run_etcdctl("put", "key", "value", endpoints=world.endpoints)
@@ -239,18 +237,22 @@ def test_import_survives_a_rollback_and_allows_a_repair_and_a_new_ca(
 def test_members_of_another_stack_are_not_adopted(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    ((_, adopt_command),) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
+    _, _, _, _, _, leave_commands = read_command_blocks("docs/guides/migrating.md")[
+        "Move a cluster out of a stack"
+    ]
     first, second = new_world(playground, "giver"), new_world(playground, "taker")
     first.resize(1, Tls="off")
     second.resize(2, Tls="off", ExistingEndpoints=first.endpoints[0])
     shell = DocShell(second, tmp_path / "shell")
     first.kill(1)  # Without its agent, only EC2 can tell whose member this is.
-    assert "another stack manages giver-1" in shell.run_commands([f"! {ADOPT_COMMAND} --yes --force"])
+    assert "another stack manages giver-1" in shell.run_commands([f"! {adopt_command} --yes --force"])
     first.restart(1)
     first.wait_for_healthy_voters(3)
     DocShell(first, tmp_path / "giver").run_commands(
-        LEAVE_COMMANDS, {"https://10.0.0.5:2379": second.endpoints[0]}, answers="giver\n"
+        leave_commands, {"https://10.0.0.5:2379": second.endpoints[0]}, answers="giver\n"
     )
-    shell.run_commands([ADOPT_COMMAND], answers="taker\n")
+    shell.run_commands([adopt_command], answers="taker\n")
     assert second.list_member_names() == ["taker-1", "taker-2"]
 
 
@@ -258,22 +260,29 @@ def test_members_of_another_stack_are_not_adopted(
 def test_cluster_on_the_users_ca_moves_out_and_survives_the_deletion(
     world: World, shell: DocShell, cleanup: ExitStack, tmp_path: Path
 ) -> None:
+    (own_ca_commands,) = read_command_blocks("docs/guides/migrating.md")["A new cluster with your own CA"]
+    (get_ca_commands, issue_commands, add_commands, start_command, promote_commands, leave_commands) = (
+        read_command_blocks("docs/guides/migrating.md")["Move a cluster out of a stack"]
+    )
+    (copy_bucket_commands,) = read_command_blocks("docs/guides/snapshots.md")[
+        "Copy snapshots to another region"
+    ]
     playground = world.playground
     addresses = cleanup.enter_context(provide_host_addresses(playground, TESTS_NETWORK, 3))
     own = InstallerCluster(KUBEADM, tmp_path / "ca", addresses)
     location = own.prepare_join_parameters(playground)["ExistingTlsBucketKey"]
-    assert SHARED_CA_WARNING in shell.deploy(OWN_CA_COMMANDS, {"my-bucket/authority.json": f"{location} …"})
+    assert SHARED_CA_WARNING in shell.deploy(own_ca_commands, {"my-bucket/authority.json": f"{location} …"})
     own.run_etcdctl("put", "key", "value", endpoints=world.endpoints)
-    shell.run_commands(COPY_BUCKET_COMMANDS, {"my-copies": "way-out"})
+    shell.run_commands(copy_bucket_commands, {"my-copies": "way-out"})
     region, account = playground.get_stack_id("etcd").split(":")[3:5]
-    shell.run_commands(GET_CA_COMMANDS, {"my-copies": "way-out", "<account>": account, "<region>": region})
+    shell.run_commands(get_ca_commands, {"my-copies": "way-out", "<account>": account, "<region>": region})
 
     for number, address in enumerate(addresses, 1):
         names = {"own-1": f"own-{number}", "10.0.0.5": address}
-        shell.run_commands(ISSUE_COMMANDS, names)
-        printed = run_until_accepted(shell, ADD_COMMANDS, names)
+        shell.run_commands(issue_commands, names)
+        printed = run_until_accepted(shell, add_commands, names)
         (members,) = re.findall(r'ETCD_INITIAL_CLUSTER="(.*)"', printed)
-        command = " ".join(line.rstrip("\\") for line in START_COMMAND)
+        command = " ".join(line.rstrip("\\") for line in start_command)
         for example, value in {**names, "<members>": members}.items():
             command = command.replace(example, value)
         with (tmp_path / f"own-{number}.log").open("wb") as log:
@@ -282,14 +291,14 @@ def test_cluster_on_the_users_ca_moves_out_and_survives_the_deletion(
             )
         cleanup.callback(cleanup.enter_context(process).kill)
         (member_id,) = re.findall(r"Member +(\w+) added", printed)
-        run_until_accepted(shell, [ADD_COMMANDS[0], *PROMOTE_COMMANDS], {"<id>": member_id})
+        run_until_accepted(shell, [add_commands[0], *promote_commands], {"<id>": member_id})
 
     assert "docs/guides/migrating.md" in shell.run_commands(["! etcd-resize delete --yes"])
     credentials = world.client_bundle()
     world.client_bundle = lambda: credentials  # The bundle cannot be downloaded after the deletion.
     with world.write_in_background_and_verify(own.endpoints):
         printed = shell.run_commands(
-            LEAVE_COMMANDS, {"https://10.0.0.5:2379": ",".join(own.endpoints)}, "etcd\n"
+            leave_commands, {"https://10.0.0.5:2379": ",".join(own.endpoints)}, "etcd\n"
         )
     assert "The cluster keeps running on own-1, own-2, own-3" in printed
     assert (world.machines, world.list_member_names(own.endpoints)) == ([], ["own-1", "own-2", "own-3"])

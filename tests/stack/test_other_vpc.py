@@ -14,12 +14,11 @@ from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(300)]
 
-(OTHER_VPC_COMMANDS,) = read_command_blocks("docs/guides/networks.md")["Clients in another VPC"]
-
 
 def test_update_keeps_dns_and_client_access_for_another_vpc(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (other_vpc_commands,) = read_command_blocks("docs/guides/networks.md")["Clients in another VPC"]
     ec2, route53 = playground.client("ec2"), playground.client("route53")
     world = new_world(playground, "peered")
     world.resize(1)
@@ -32,7 +31,7 @@ def test_update_keeps_dns_and_client_access_for_another_vpc(
         "eu-central-1": playground.region,
         "vpc-0fedcba9876543210": other,
     }
-    DocShell(world, tmp_path / "desk").run_commands(OTHER_VPC_COMMANDS, examples)
+    DocShell(world, tmp_path / "desk").run_commands(other_vpc_commands, examples)
 
     # A new tag updates the hosted zone, and a new CIDR range updates the security group.
     tags = [{"Key": "team", "Value": "orders"}]

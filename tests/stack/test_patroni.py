@@ -17,7 +17,7 @@ import yaml
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline, read_patroni_samples
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.patroni.patroni_operator import read_steps
 from tests.support.patroni.patroni_pair import PatroniPair
@@ -29,7 +29,7 @@ from tests.support.patroni.servers import (
     Primary,
     Settings,
 )
-from tests.support.processes.clients import BY_NAME, BY_SRV, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
+from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.instances import list_members_that_used_staged_data
 
@@ -54,8 +54,16 @@ class PatroniStack:
         self.desk.run_commands([self.world.playground.get_outputs("etcd")["ClientBundleCommand"]])
 
     def create_node(
-        self, kind: type[N], name: str, scope: str, version: str, section: str = BY_NAME, /, **dynamic: object
+        self,
+        kind: type[N],
+        name: str,
+        scope: str,
+        version: str,
+        section: str | None = None,
+        /,
+        **dynamic: object,
     ) -> N:
+        section = read_patroni_samples().by_name if section is None else section
         etcd = section.replace(DOCUMENTED_BUNDLE_FOLDER, str(self.desk.folder / "etcd-client"))
         settings = Settings(scope, etcd, version, dynamic, self.world.playground.in_vpc_prefix)
         node = kind(settings, self.desk.folder / scope / name, self.addresses.pop())
@@ -130,7 +138,10 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
     primaries = [
         stack.create_node(Primary, "a", f"{name}-{version.replace('.', '')}", version, **dynamic)
         for version in tools.TESTED_PATRONI_VERSIONS
-        for name, dynamic in {"defaults": {}, "recommended": yaml.safe_load(RECOMMENDED)}.items()
+        for name, dynamic in {
+            "defaults": {},
+            "recommended": yaml.safe_load(read_patroni_samples().recommended),
+        }.items()
     ]
     stack.create(1, EtcdVersion=first, StabilizationSeconds="5")  # Use the default.
     if logins == "users":
@@ -155,7 +166,10 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
 @pytest.mark.long
 def test_patroni_that_asks_etcd_for_its_members_keeps_its_primary(stack: PatroniStack) -> None:
     """The members also advertise the cluster's name, which no longer resolves after a change of the domain."""
-    sections = {"hosts": BY_NAME.replace("  use_proxies: true\n", ""), "srv": BY_SRV}
+    sections = {
+        "hosts": read_patroni_samples().by_name.replace("  use_proxies: true\n", ""),
+        "srv": read_patroni_samples().by_srv,
+    }
     assert "use_proxies" not in sections["hosts"]
     stack.create(3, StabilizationSeconds="5")  # Use the default.
     primaries = [
@@ -210,7 +224,7 @@ def test_patroni_and_patronictl_start_with_the_printed_settings_while_any_member
     stack.create(3)
     printed = stack.desk.run_commands(["etcd-resize client add orders"])
     (hosts,) = re.findall(r"hosts: (.*)", printed)
-    assert yaml.safe_load(hosts) == yaml.safe_load(BY_NAME)["etcd3"]["hosts"]
+    assert yaml.safe_load(hosts) == yaml.safe_load(read_patroni_samples().by_name)["etcd3"]["hosts"]
     primaries = [
         stack.create_node(Primary, "a", version.replace(".", "-"), version)
         for version in tools.TESTED_PATRONI_VERSIONS

@@ -27,13 +27,6 @@ pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(2400)]
 TUTORIAL = Layout("Patroni tutorial", "3.4.23", options={"enable-v2": "true"})
 TUTORIAL_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 VERSION_3_5, VERSION_3_6 = tools.SUPPORTED_ETCD_VERSIONS[:2]
-(JOIN_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["Add members to an existing cluster"]
-(ADOPT_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
-PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/guides/patroni.md")[
-    "Switch from the v2 API to v3"
-]
-DISABLE_V2_COMMANDS, UPGRADE_COMMANDS = read_command_blocks("docs/guides/upgrading-etcd.md")["The v2 API"]
-(SKIP_CHECK_DOCUMENT,) = read_code_samples("docs/guides/upgrading-etcd.md", "text")
 NETWORK_PLACEHOLDER = "sg-… VpcId=… SubnetIds=…"
 
 
@@ -50,17 +43,23 @@ class PatroniCluster:
 
     def move_to_other_members(self, section: str) -> None:
         """Follow the row for Patroni in the section "Move the clients"."""
-        self.primary.run_commands(PAUSE_COMMANDS)
+        pause_commands, resume_commands = read_command_blocks("docs/guides/patroni.md")[
+            "Switch from the v2 API to v3"
+        ]
+        self.primary.run_commands(pause_commands)
         for node, role in ((self.primary, "primary"), (self.replica, "replica")):
             node.write_configuration(replace(node.settings, etcd=section))
             node.stop()
             node.launch()
             node.wait_for_role(role)
-        self.primary.run_commands(RESUME_COMMANDS)
+        self.primary.run_commands(resume_commands)
 
     def switch_to_v3(self) -> None:
         """Follow the section "Switch from the v2 API to v3"."""
-        assert "Leader" in self.primary.run_commands(PAUSE_COMMANDS)
+        pause_commands, resume_commands = read_command_blocks("docs/guides/patroni.md")[
+            "Switch from the v2 API to v3"
+        ]
+        assert "Leader" in self.primary.run_commands(pause_commands)
         for node in (self.primary, self.replica):
             node.stop()
         for node in (self.primary, self.replica):
@@ -70,7 +69,7 @@ class PatroniCluster:
         self.primary.launch()
         assert "Leader" in self.primary.wait_for_listing("Maintenance mode: on")
         self.replica.launch()
-        self.primary.run_commands(RESUME_COMMANDS)
+        self.primary.run_commands(resume_commands)
 
     def assert_undisturbed(self) -> None:
         """Assert that the primary has never been demoted, and that the replica receives all of its rows."""
@@ -121,6 +120,12 @@ def patroni(
 def test_patroni_keeps_its_primary_and_its_rows_from_etcd_3_4_with_v2_to_etcd_3_6(
     world: World, old: InstallerCluster, patroni: PatroniCluster, tmp_path: Path
 ) -> None:
+    (join_commands,) = read_command_blocks("docs/guides/migrating.md")["Add members to an existing cluster"]
+    (adopt_commands,) = read_command_blocks("docs/guides/migrating.md")["Move a cluster into a stack"]
+    (disable_v2_commands, upgrade_commands) = read_command_blocks("docs/guides/upgrading-etcd.md")[
+        "The v2 API"
+    ]
+    (skip_check_document,) = read_code_samples("docs/guides/upgrading-etcd.md", "text")
     require_etcd(VERSION_3_5)
     shell, pin = DocShell(world, tmp_path / "shell"), world.playground.format_etcd_version_parameter
 
@@ -138,25 +143,25 @@ def test_patroni_keeps_its_primary_and_its_rows_from_etcd_3_4_with_v2_to_etcd_3_
         "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379": ",".join(old.endpoints),
         NETWORK_PLACEHOLDER: f"{network} EtcdOptions=enable-v2=true",
     }
-    shell.deploy(JOIN_COMMANDS, join_values)
+    shell.deploy(join_commands, join_values)
     assert_cluster_works(TUTORIAL.version)
 
     endpoints = world.playground.get_outputs("etcd")["ClientEndpoints"].split(",")
     new_endpoints = [url for url in endpoints if url not in old.endpoints]
     patroni.move_to_other_members(build_etcd_section("etcd", new_endpoints, use_proxies=True))
-    shell.run_commands(ADOPT_COMMANDS, answers="etcd\n")
+    shell.run_commands(adopt_commands, answers="etcd\n")
     old.stop()
     assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
     assert_cluster_works(TUTORIAL.version)
 
     patroni.switch_to_v3()
     assert_cluster_works(TUTORIAL.version)
-    shell.deploy(DISABLE_V2_COMMANDS)
+    shell.deploy(disable_v2_commands)
     shell.deploy([f"etcd-resize upgrade {pin(VERSION_3_5)}"])
     assert_cluster_works(VERSION_3_5)
 
-    (shell.folder / "user-data.yaml").write_text(SKIP_CHECK_DOCUMENT, encoding="utf-8")
-    shell.deploy(UPGRADE_COMMANDS, {UPGRADE_COMMANDS[-1].split()[-1]: pin(VERSION_3_6)})
+    (shell.folder / "user-data.yaml").write_text(skip_check_document, encoding="utf-8")
+    shell.deploy(upgrade_commands, {upgrade_commands[-1].split()[-1]: pin(VERSION_3_6)})
     assert_cluster_works(VERSION_3_6)
     patroni.primary.run_commands(["patronictl switchover --candidate b --force"])
     patroni.replica.wait_for_role("primary")

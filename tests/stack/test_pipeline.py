@@ -22,28 +22,28 @@ from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
-PAGE = read_command_blocks("docs/guides/deployment-tools.md")
-(PREVIEW_COMMANDS,), (DEPLOY_COMMANDS,) = PAGE["Preview a change"], PAGE["Deploy and wait for health"]
-(RESIZE_COMMANDS,) = PAGE["Change the cluster by hand"]
-(ROLE_COMMANDS,), (SAVE_COMMANDS,) = PAGE["Create the role and the policy"], PAGE["Describe the environments"]
-(SAMPLE,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
 PIPELINE_ROLE = "pipeline"
 
 
 def sign_in_as_pipeline(playground: Playground, desk: DocShell) -> None:
     """Create the guide's service role as an administrator, and run all further commands under the printed policy."""
-    desk.run_verbatim(ROLE_COMMANDS)
+    (role_commands,) = read_command_blocks("docs/guides/deployment-tools.md")[
+        "Create the role and the policy"
+    ]
+    desk.run_verbatim(role_commands)
     create_role(playground, PIPELINE_ROLE, json.loads((desk.folder / "payments-deploy.json").read_bytes()))
     desk.run_and_keep_environment([f"export AWS_SESSION_TOKEN=role/{PIPELINE_ROLE}"])
 
 
 def add_environments(desk: DocShell) -> Path:
     """Save the guide's environments in samconfig.toml, compare them with its sample, and return the file."""
-    desk.run_verbatim(SAVE_COMMANDS)
+    (save_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Describe the environments"]
+    (documented_sample,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
+    desk.run_verbatim(save_commands)
     file = desk.folder / "samconfig.toml"
-    (options,) = re.findall(r".*EtcdOptions.*\n", SAMPLE)
+    (options,) = re.findall(r".*EtcdOptions.*\n", documented_sample)
     text = file.read_text(encoding="utf-8").removesuffix("]\n") + options + "]\n"
-    sample = re.escape(SAMPLE.replace("123456789012", "000000000000")).replace("…", '[^"]+')
+    sample = re.escape(documented_sample.replace("123456789012", "000000000000")).replace("…", '[^"]+')
     assert re.search(sample, text), text
     file.write_text(text, encoding="utf-8")
     desk.add_playground_parameters()
@@ -54,6 +54,9 @@ def add_environments(desk: DocShell) -> Path:
 def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_resize(
     playground: Playground, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
+    (preview_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Preview a change"]
+    (deploy_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Deploy and wait for health"]
+    (resize_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Change the cluster by hand"]
     first, staging, prod = (
         SameNameWorld(playground, name) for name in ("etcd", "payments-staging", "payments-prod")
     )
@@ -67,16 +70,16 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
     sign_in_as_pipeline(playground, desk)
     file = add_environments(desk)
     for stage in ("staging", "prod"):
-        assert "joining: etcd-1, etcd-2, etcd-3\n" in desk.run_verbatim([f"STAGE={stage}", *PREVIEW_COMMANDS])
-        assert f"payments-{stage} is fine" in desk.run_verbatim([f"STAGE={stage}", *DEPLOY_COMMANDS])
+        assert "joining: etcd-1, etcd-2, etcd-3\n" in desk.run_verbatim([f"STAGE={stage}", *preview_commands])
+        assert f"payments-{stage} is fine" in desk.run_verbatim([f"STAGE={stage}", *deploy_commands])
     assert playground.get_stack_parameters(prod.stack)["EtcdOptions"] == "max-txn-ops=256 metrics=extensive"
-    preview = ["STAGE=prod", *PREVIEW_COMMANDS]
+    preview = ["STAGE=prod", *preview_commands]
     unchanged = desk.run_commands(preview)
     assert "no member joins, leaves or is replaced" in unchanged
     assert not re.findall(r"^\w+: .* → .*", unchanged, re.MULTILINE), "sam has set the values that we read"
 
     staging_machines, committed = staging.fingerprint_machines(), file.read_text(encoding="utf-8")
-    printed = desk.deploy(RESIZE_COMMANDS, {"resize 5": "resize 4"})
+    printed = desk.deploy(resize_commands, {"resize 5": "resize 4"})
     assert file.read_text(encoding="utf-8") == committed
     assert "leaving: etcd-4\n" in desk.run_commands(preview)
 
@@ -84,7 +87,7 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
     committed = committed[: committed.rindex("parameter_overrides")] + line
     file.write_text(committed, encoding="utf-8")
     before = playground.get_stack_parameters(prod.stack), prod.fingerprint_machines()
-    assert "4 of 4 members are healthy" in desk.run_commands(["STAGE=prod", *DEPLOY_COMMANDS])
+    assert "4 of 4 members are healthy" in desk.run_commands(["STAGE=prod", *deploy_commands])
 
     file.write_text(committed.replace("ClusterSize=4", "ClusterSize=4 Members=green"), encoding="utf-8")
     assert "replaced: etcd-1, etcd-2, etcd-3, etcd-4\n" in desk.run_commands(preview)

@@ -19,9 +19,6 @@ from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
-RESTORE_COMMANDS, OVERWRITE_COMMANDS, READ_HISTORY_COMMANDS = read_command_blocks(
-    "docs/incidents/deleted-keys.md"
-)["Keys were deleted by mistake"]
 EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
 DELETED, CHANGED, OTHER = b"/config/orders/deleted", b"/config/orders/changed", b"/config/billing/deleted"
 
@@ -30,6 +27,9 @@ DELETED, CHANGED, OTHER = b"/config/orders/deleted", b"/config/orders/changed", 
 def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path, tls: str
 ) -> None:
+    restore_commands, overwrite_commands, read_history_commands = read_command_blocks(
+        "docs/incidents/deleted-keys.md"
+    )["Keys were deleted by mistake"]
     world = new_world(playground, f"keys{tls}")
     world.tls = tls == "on"
     world.resize(1, Tls=tls)
@@ -46,19 +46,19 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
         etcd.put(CHANGED, "confidential-new")
         uri, confirmation = {EXAMPLE_SNAPSHOT_URI: snapshot}, f"{world.stack}\n"
 
-        printed = shell.run_commands([f"! {OVERWRITE_COMMANDS[0]}"], uri, answers="no\n")
+        printed = shell.run_commands([f"! {overwrite_commands[0]}"], uri, answers="no\n")
         assert f"1  missing: will be written\n             {DELETED.decode()}\n" in printed
         assert printed.endswith("to write 2 keys: nothing was changed\n")
         assert read_values() == {CHANGED: b"confidential-new"}
 
-        printed += shell.run_commands(RESTORE_COMMANDS, uri, answers=confirmation)
+        printed += shell.run_commands(restore_commands, uri, answers=confirmation)
         assert printed.endswith("Restored 1 key.\n")
         assert read_values() == {CHANGED: b"confidential-new", DELETED: b"confidential-old"}
 
-        printed += shell.run_commands(OVERWRITE_COMMANDS, uri, answers=confirmation)
+        printed += shell.run_commands(overwrite_commands, uri, answers=confirmation)
         assert read_values() == {CHANGED: b"confidential-old", DELETED: b"confidential-old"}
         (backup,) = re.findall(r"The present values are saved in (\S+)", printed)
-        printed += shell.run_commands([f"{OVERWRITE_COMMANDS[0]} --yes"], {EXAMPLE_SNAPSHOT_URI: backup})
+        printed += shell.run_commands([f"{overwrite_commands[0]} --yes"], {EXAMPLE_SNAPSHOT_URI: backup})
         assert read_values() == {CHANGED: b"confidential-new", DELETED: b"confidential-old"}
 
     logs = shell.run_commands(["etcd-resize logs resize", "etcd-resize logs inside"])
@@ -74,6 +74,6 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     assert response["Refused"].startswith("the request does not prove access")
 
     history = shell.run_commands(
-        ['eval "$(etcd-resize connect)"', *READ_HISTORY_COMMANDS], {"1234": str(revision)}
+        ['eval "$(etcd-resize connect)"', *read_history_commands], {"1234": str(revision)}
     )
     assert f"{CHANGED.decode()}\nconfidential-old\n" in history

@@ -22,20 +22,17 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1500)]
 PREFIX = "orders-of-twenty-chr"
 """The longest prefix. CloudFormation shortens the stacks' names in the names of their roles and buckets."""
 OPERATOR = "on-call"
-(ROLE_COMMAND, POLICY_COMMAND), (DEPLOY_COMMAND, SAM_COMMAND) = read_command_blocks(
-    "docs/reference/security.md"
-)["A service role for one prefix"]
-COPIES_PAGE = read_command_blocks("docs/guides/snapshots.md")
-((*CREATE_BUCKET_COMMANDS, _, _),) = COPIES_PAGE["Copy snapshots to another region"]
-(BUCKET_POLICY_COMMANDS,) = COPIES_PAGE["Restrict who can read the copies"]
 
 NewWorld = Callable[[Playground, str], World]
 
 
 def set_up_role(world: World, folder: Path, assignments: str = "") -> tuple[DocShell, DocShell]:
     """Create the role and the on-call policy, and return the shells of an administrator and of an operator."""
+    ((role_command, policy_command), (_, _)) = read_command_blocks("docs/reference/security.md")[
+        "A service role for one prefix"
+    ]
     administrator, operator = DocShell(world, folder / "administrator"), DocShell(world, folder / "operator")
-    administrator.run_commands([f"{ROLE_COMMAND} {assignments}", POLICY_COMMAND], {"orders": PREFIX})
+    administrator.run_commands([f"{role_command} {assignments}", policy_command], {"orders": PREFIX})
     create_role(world.playground, OPERATOR, json.loads((administrator.folder / "on-call.json").read_bytes()))
     operator.run_and_keep_environment([f"export AWS_SESSION_TOKEN=role/{OPERATOR}"])
     return administrator, operator
@@ -70,10 +67,13 @@ def list_function_roles(world: World) -> list[str]:
 def test_cluster_is_created_resized_healed_repaired_restored_and_deleted(
     playground: Playground, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
+    ((_, _), (deploy_command, _)) = read_command_blocks("docs/reference/security.md")[
+        "A service role for one prefix"
+    ]
     world = SameNameWorld(playground, f"{PREFIX}-production-in-europe")
     request.addfinalizer(world.tear_down)
     _, operator = set_up_role(world, tmp_path)
-    operator.deploy([f"{DEPLOY_COMMAND} {format_test_parameters(world)}"], {"orders-prod": world.stack})
+    operator.deploy([f"{deploy_command} {format_test_parameters(world)}"], {"orders-prod": world.stack})
     assert_stack_has_its_own_role_and_uploads(world)
     roles, resources = list_function_roles(world), playground.get_physical_ids(world.stack)
     assert not any(role.startswith(world.stack) for role in roles), "their names are shortened"
@@ -127,10 +127,19 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The bucket is in the stacks' account, and has the manual's policy. test_lost_region.py uses another account."""
+    ((_, _), (_, sam_command)) = read_command_blocks("docs/reference/security.md")[
+        "A service role for one prefix"
+    ]
+    ((*create_bucket_commands, _, _),) = read_command_blocks("docs/guides/snapshots.md")[
+        "Copy snapshots to another region"
+    ]
+    (bucket_policy_commands,) = read_command_blocks("docs/guides/snapshots.md")[
+        "Restrict who can read the copies"
+    ]
     lost, bucket = new_world(playground, f"{PREFIX}-test"), {"my-copies": "kept-copies"}
     administrator, operator = set_up_role(lost, tmp_path, "CopyBuckets=kept-copies")
     administrator.run_commands(
-        [*CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
+        [*create_bucket_commands, *bucket_policy_commands],
         {**bucket, "123456789012": "000000000000", "role/etcd*": f"role/{PREFIX}*"},
     )
     # The shell's samconfig.toml names a template whose code is already in another bucket.
@@ -138,7 +147,7 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
         f"--template-file {playground.directory}/build/template.yaml --config-file $PWD/samconfig.toml"
     )
     administrator.deploy(
-        [f"{SAM_COMMAND} SnapshotCopyBucket=kept-copies {unpackaged}"],
+        [f"{sam_command} SnapshotCopyBucket=kept-copies {unpackaged}"],
         {"orders-test": lost.stack, "--prefix orders)": f"--prefix {PREFIX})"},
     )
     assert_stack_has_its_own_role_and_uploads(lost)

@@ -30,7 +30,6 @@ pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(600)]
 NewWorld = Callable[[Playground, str], World]
 
 EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
-(RESTORE_WITH_LEASES_COMMANDS,) = read_command_blocks("docs/incidents/after-recovery.md")["Leases"]
 LOCK_KEY, SUBNET_KEY = b"k/locks/leader", b"k/subnets/10.1"
 LEASE_SUMMARY_MESSAGE = "Leases: 1 are revoked with their keys, 1 stay."
 
@@ -87,6 +86,7 @@ def find_final_snapshot(desk: DocShell) -> str:
 def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
     playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
 ) -> None:
+    (restore_with_leases_commands,) = read_command_blocks("docs/incidents/after-recovery.md")["Leases"]
     world = new_world(playground, f"locks{etcd_of['EtcdVersion'][2]}")
     world.resize(3, **etcd_of)
     desk = DocShell(world, tmp_path)
@@ -122,7 +122,7 @@ def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
     assert f"the newest data:\n  the member {world.stack}-2, revision" in printed
     assert read_test_keys(world) == {SUBNET_KEY, b"kept"}
 
-    desk.run_commands(RESTORE_WITH_LEASES_COMMANDS, {EXAMPLE_SNAPSHOT_URI: last}, answers=f"{world.stack}\n")
+    desk.run_commands(restore_with_leases_commands, {EXAMPLE_SNAPSHOT_URI: last}, answers=f"{world.stack}\n")
     assert read_test_keys(world) == {LOCK_KEY, SUBNET_KEY, b"keen"}
     with closing(Connections(world.client_bundle)) as connections:
         assert find_lost_writes(connections, world.endpoints, KeySequence("all"), discarded_writes) == []

@@ -16,7 +16,6 @@ from tests.support.checkout.doc_shell import DocShell
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
-(UPLOAD_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["Upload the release"]
 COMMANDS_HEADING = "with their route tables:\n"
 SINGLE_MEMBER = {"ClusterSize=3": "ClusterSize=1"}
 """One member tests the same behavior as three, but faster."""
@@ -25,10 +24,11 @@ SINGLE_MEMBER = {"ClusterSize=3": "ClusterSize=1"}
 @pytest.fixture(scope="module")
 def printed(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> str:
     """Return the output of ``upload.sh`` for a release made from the playground's build."""
+    (upload_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Upload the release"]
     folder = tmp_path_factory.mktemp("release")
     release.write_zips_templates_and_release_files(playground.directory / "build", folder / "release")
     desk = DocShell(World(playground, "etcd"), folder / "desk")
-    return desk.run_commands(UPLOAD_COMMANDS, {"upload.sh": str(folder / "release/upload.sh")})
+    return desk.run_commands(upload_commands, {"upload.sh": str(folder / "release/upload.sh")})
 
 
 def get_lines_after(heading: str, printed: str) -> list[str]:

@@ -24,17 +24,17 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-REPLACE_COMMANDS, REPLACE_ALL_COMMANDS = read_command_blocks("docs/guides/replacing.md")["Replacing members"]
-(REPLACE_BY_PARAMETER_COMMANDS,), (UPGRADE_COMMANDS,) = (
-    read_command_blocks("docs/guides/deployment-tools.md")["Replace members without etcd-resize"],
-    read_command_blocks("docs/guides/upgrading-etcd.md")["Upgrade etcd"],
-)
-
 
 def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The first member is replaced too, and all old members leave in the same update."""
+    replace_commands, replace_all_commands = read_command_blocks("docs/guides/replacing.md")[
+        "Replacing members"
+    ]
+    (replace_by_parameter_commands,) = read_command_blocks("docs/guides/deployment-tools.md")[
+        "Replace members without etcd-resize"
+    ]
     world = new_world(playground, "rolled")
     world.resize(2)
     before, machines = world.describe_members_by_id(), world.fingerprint_machines()
@@ -58,7 +58,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
         event_count = len(world.event_summaries)
         desk = DocShell(world, tmp_path)
         with world.write_in_background_and_verify():
-            desk.deploy(REPLACE_ALL_COMMANDS, {"VolumeSize=40": "ClusterSize=3"})
+            desk.deploy(replace_all_commands, {"VolumeSize=40": "ClusterSize=3"})
     events = world.event_summaries[event_count:]
     joined = events.index("Update Cluster")
     assert sorted(events[:joined]) == [
@@ -84,13 +84,13 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     old_parameters = playground.get_stack_parameters("rolled")
     playground.kill(dead)
     with world.write_in_background_and_verify(world.endpoints):
-        desk.deploy(REPLACE_COMMANDS, {"etcd-2": "rolled-2"})
+        desk.deploy(replace_commands, {"etcd-2": "rolled-2"})
         replaced = world.fingerprint_machines()
         world.resize(3, **old_parameters)
         assert world.fingerprint_machines() == replaced, (
             "a deploy with the parameters from before the replacement"
         )
-        desk.deploy(REPLACE_BY_PARAMETER_COMMANDS)
+        desk.deploy(replace_by_parameter_commands)
     assert world.list_member_names() == ["rolled-1", "rolled-2", "rolled-3"]
     assert dead.address not in "".join(world.describe_members_by_id().values())
     assert {first.instance, dead.instance, last.instance} & {
@@ -101,6 +101,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
 def test_upgrade_passes_through_each_minor_version(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    (upgrade_commands,) = read_command_blocks("docs/guides/upgrading-etcd.md")["Upgrade etcd"]
     first, between, last = tools.SUPPORTED_ETCD_VERSIONS
     for version in (first, between, last):
         require_etcd(version)
@@ -109,7 +110,7 @@ def test_upgrade_passes_through_each_minor_version(
     with world.write_in_background_and_verify():
         # The versions include the SHA-256 of the local builds.
         parameters = " ".join(map(playground.format_etcd_version_parameter, (between, last)))
-        DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {UPGRADE_COMMANDS[-1].split()[-1]: parameters})
+        DocShell(world, tmp_path).deploy(upgrade_commands, {upgrade_commands[-1].split()[-1]: parameters})
     assert playground.get_outputs("upgraded")["EtcdVersion"] == last
 
 

@@ -31,40 +31,6 @@ from tests.support.stacks.permissions import create_client, create_role, sign_in
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1800)]
 
-PAGE = {
-    **read_command_blocks("docs/incidents/README.md"),
-    **read_command_blocks("docs/incidents/after-recovery.md"),
-    **read_command_blocks("docs/incidents/database-full.md"),
-    "Compact a full database by hand": read_command_blocks("docs/reference/earlier-releases.md")[
-        "Compact a full database by hand"
-    ],
-    **read_command_blocks("docs/incidents/dead-member.md"),
-    **read_command_blocks("docs/incidents/deleted-keys.md"),
-    **read_command_blocks("docs/incidents/deleted-resources.md"),
-    **read_command_blocks("docs/incidents/failed-deletion.md"),
-    **read_command_blocks("docs/incidents/failed-deployment.md"),
-    **read_command_blocks("docs/incidents/health-check.md"),
-    **read_command_blocks("docs/incidents/lost-quorum.md"),
-    **read_command_blocks("docs/incidents/restore.md"),
-    **read_command_blocks("docs/incidents/zone-outage.md"),
-    **read_command_blocks("docs/guides/monitoring.md"),
-    **read_command_blocks("docs/guides/production.md"),
-    "Stop an instance": read_command_blocks("docs/incidents/manual-repair.md")["Stop an instance"],
-    **read_command_blocks("docs/guides/snapshots.md"),
-    "Set up etcdctl": read_command_blocks("docs/guides/clients.md")["Set up etcdctl"],
-    "Replace dead members automatically": read_command_blocks("docs/guides/replacing.md")[
-        "Replace dead members automatically"
-    ],
-}
-((*_, DEPLOY_COMMAND),) = read_command_blocks("CONTRIBUTING.md")["Deploy with the clone's own sam"]
-(CREATE_STAGING_COMMAND,) = read_commands_inline("docs/guides/production.md", "etcd-resize deploy --stack")
-LOGS_COMMANDS = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
-(MAINTENANCE_LOG_COMMAND,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")
-LIST_SUBNETS_COMMANDS = read_commands_inline("docs/reference/errors.md", "etcd-resize vpc --instance-type")
-(SINGLE_ENDPOINT_COMMAND,) = read_commands_inline(
-    "docs/guides/clients.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
-)
-(JSON_STATUS_COMMAND,) = read_commands_inline("docs/incidents/manual-repair.md", "etcd-resize status --json")
 STAGING_STACK = "etcd-staging"
 SETUP_SECTION, FAILED_DELETION_SECTION = "Set up etcdctl", "Deletion fails"
 UPDATE_COMPLETE_OUTPUT = "etcd: UPDATE_COMPLETE"
@@ -111,6 +77,40 @@ MEMBERS_TO_KILL = {
 """The members whose machines are turned off before the commands of a section run."""
 
 
+def select_section(sections: dict[str, list[list[str]]], heading: str) -> dict[str, list[list[str]]]:
+    """Keep only the section with this heading. If it is missing, only the tests that ask for it fail."""
+    return {heading: sections[heading]} if heading in sections else {}
+
+
+def read_sections() -> dict[str, list[list[str]]]:
+    """Return the command blocks of the runbook and of the guides for operators, by heading."""
+    return {
+        **read_command_blocks("docs/incidents/README.md"),
+        **read_command_blocks("docs/incidents/after-recovery.md"),
+        **read_command_blocks("docs/incidents/database-full.md"),
+        **select_section(
+            read_command_blocks("docs/reference/earlier-releases.md"), "Compact a full database by hand"
+        ),
+        **read_command_blocks("docs/incidents/dead-member.md"),
+        **read_command_blocks("docs/incidents/deleted-keys.md"),
+        **read_command_blocks("docs/incidents/deleted-resources.md"),
+        **read_command_blocks("docs/incidents/failed-deletion.md"),
+        **read_command_blocks("docs/incidents/failed-deployment.md"),
+        **read_command_blocks("docs/incidents/health-check.md"),
+        **read_command_blocks("docs/incidents/lost-quorum.md"),
+        **read_command_blocks("docs/incidents/restore.md"),
+        **read_command_blocks("docs/incidents/zone-outage.md"),
+        **read_command_blocks("docs/guides/monitoring.md"),
+        **read_command_blocks("docs/guides/production.md"),
+        **select_section(read_command_blocks("docs/incidents/manual-repair.md"), "Stop an instance"),
+        **read_command_blocks("docs/guides/snapshots.md"),
+        **select_section(read_command_blocks("docs/guides/clients.md"), "Set up etcdctl"),
+        **select_section(
+            read_command_blocks("docs/guides/replacing.md"), "Replace dead members automatically"
+        ),
+    }
+
+
 @pytest.fixture(scope="module")
 def world(playground: Playground) -> Iterator[SameNameWorld]:
     """Prepare a stack with the name that the page uses."""
@@ -122,13 +122,14 @@ def world(playground: Playground) -> Iterator[SameNameWorld]:
 @pytest.fixture(scope="module", autouse=True)
 def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocShell:
     """Create a cluster of three with sam. Each test leaves it healthy."""
+    ((*_, deploy_command),) = read_command_blocks("CONTRIBUTING.md")["Deploy with the clone's own sam"]
     created = DocShell(world, tmp_path_factory.mktemp("desk"))
     # SnapshotCheck verifies the archive's SHA-256, which differs from the official one here.
     etcd = (
         f"EtcdVersion={world.playground.format_etcd_version_parameter(world.playground.default_etcd_version)}"
     )
     created.run_commands(["etcd-resize role"])  # Only this command needs an administrator.
-    created.use_policy("deploy").deploy([DEPLOY_COMMAND], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
+    created.use_policy("deploy").deploy([deploy_command], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
     return created.use_policy("on-call")
 
 
@@ -163,7 +164,7 @@ def normalize_status(status: str) -> list[list[str]]:
 
 def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell) -> None:
     ec2, second, third = world.playground.client("ec2"), world.get_machine(2), world.get_machine(3)
-    stop, start = PAGE[STOP_SECTION]
+    stop, start = read_sections()[STOP_SECTION]
     desk.run_commands(stop, {"i-0123456789abcdef0": second.instance, "sleep 30": "sleep 2"})
     wait_until(
         lambda: world.has_healthy_voters(3) is False and world.read_cluster_view().leader,
@@ -244,12 +245,15 @@ def test_status_names_each_check_that_it_skips_and_reports_nothing_as_deleted(
 
 
 def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:
-    members = json.loads(desk.run_commands([JSON_STATUS_COMMAND]))["members"]
+    (json_status_command,) = read_commands_inline(
+        "docs/incidents/manual-repair.md", "etcd-resize status --json"
+    )
+    members = json.loads(desk.run_commands([json_status_command]))["members"]
     assert [type(member["write_seconds"]) for member in members] == [float] * 3
 
 
 def test_status_prints_only_the_parameters_that_differ_from_their_defaults(desk: DocShell) -> None:
-    ((line,),) = PAGE[CHANGES_SECTION]
+    ((line,),) = read_sections()[CHANGES_SECTION]
     changed = dict(word.split("=", 1) for word in desk.run_commands([line]).splitlines())
     assert {"VpcId", "TimeoutSeconds"} <= changed.keys()
     assert not {"ClusterSize", "InstanceType", "EtcdUser"} & changed.keys()
@@ -257,17 +261,24 @@ def test_status_prints_only_the_parameters_that_differ_from_their_defaults(desk:
 
 
 def test_etcdctl_takes_one_endpoint_after_connect(desk: DocShell) -> None:
-    assert "Snapshot saved" in desk.run_commands([*PAGE[SETUP_SECTION][0], SINGLE_ENDPOINT_COMMAND])
-    flag = desk.run_commands([*PAGE[SETUP_SECTION][0], "! etcdctl --cacert=ca.pem member list"])
+    (single_endpoint_command,) = read_commands_inline(
+        "docs/guides/clients.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
+    )
+    assert "Snapshot saved" in desk.run_commands(
+        [*read_sections()[SETUP_SECTION][0], single_endpoint_command]
+    )
+    flag = desk.run_commands([*read_sections()[SETUP_SECTION][0], "! etcdctl --cacert=ca.pem member list"])
     assert "conflicting environment variable" in flag
 
 
 def test_command_prints_logs_of_functions(playground: Playground, desk: DocShell) -> None:
-    assert "etcd-1" in desk.run_commands(LOGS_COMMANDS)
+    logs_commands = read_commands_inline("docs/incidents/failed-deployment.md", "etcd-resize logs")
+    (maintenance_log_command,) = read_commands_inline("docs/incidents/failed-snapshot.md", "etcd-resize logs")
+    assert "etcd-1" in desk.run_commands(logs_commands)
     playground.invoke_function("etcd", "Watch/ClusterHealth", {})  # Only a scheduled check logs its report.
     desk.run_commands(["etcd-resize snapshot"])
-    assert "etcd-1" in desk.run_commands(PAGE[HEALTH_LOG_SECTION][0])
-    assert "snapshot of etcd/" in desk.run_commands([MAINTENANCE_LOG_COMMAND])
+    assert "etcd-1" in desk.run_commands(read_sections()[HEALTH_LOG_SECTION][0])
+    assert "snapshot of etcd/" in desk.run_commands([maintenance_log_command])
 
 
 def stop_etcd(machine: Machine) -> None:
@@ -281,7 +292,7 @@ def stop_etcd(machine: Machine) -> None:
 def test_log_of_a_dead_member_is_printed_before_and_after_its_replacement(
     world: SameNameWorld, desk: DocShell
 ) -> None:
-    ((print_log,),) = PAGE[MEMBER_LOG_SECTION]
+    ((print_log,),) = read_sections()[MEMBER_LOG_SECTION]
     dead = get_machine(world, "etcd-2")
     stop_etcd(dead)
     before = desk.run_commands([print_log])
@@ -297,7 +308,10 @@ def test_log_of_a_dead_member_is_printed_before_and_after_its_replacement(
 
 
 def test_command_prints_the_subnets_for_an_instance_type(desk: DocShell) -> None:
-    assert "SubnetIds=subnet-" in desk.run_commands(LIST_SUBNETS_COMMANDS, {"TYPE": "t4g.small"})
+    list_subnets_commands = read_commands_inline(
+        "docs/reference/errors.md", "etcd-resize vpc --instance-type"
+    )
+    assert "SubnetIds=subnet-" in desk.run_commands(list_subnets_commands, {"TYPE": "t4g.small"})
 
 
 def test_playground_command_runs_maintenance(
@@ -313,17 +327,20 @@ def test_playground_command_runs_maintenance(
 @pytest.fixture(scope="module")
 def staging(playground: Playground, desk: DocShell) -> Iterator[SameNameWorld]:
     """Create a second cluster in the same VPC, with the same member names. No command may affect it."""
+    (create_staging_command,) = read_commands_inline(
+        "docs/guides/production.md", "etcd-resize deploy --stack"
+    )
     created = SameNameWorld(playground, STAGING_STACK)
     assert f"{STAGING_STACK}: CREATE_COMPLETE" in desk.run_commands(
-        [CREATE_STAGING_COMMAND], {"ClusterSize=1": "ClusterSize=2 …"}
+        [create_staging_command], {"ClusterSize=1": "ClusterSize=2 …"}
     )
-    desk.run_and_keep_environment(PAGE[SETUP_SECTION][0])
+    desk.run_and_keep_environment(read_sections()[SETUP_SECTION][0])
     yield created
     created.tear_down()
 
 
 def test_each_runbook_section_with_commands_is_tested() -> None:
-    assert {*PAGE} == {
+    assert {*read_sections()} == {
         *EXPECTED_OUTPUT,
         *SECTIONS_TESTED_ELSEWHERE,
         SETUP_SECTION,
@@ -348,7 +365,7 @@ def test_runbook_section_works_and_affects_no_other_cluster(
             desk,
             block,
         )
-        for block in PAGE[section]
+        for block in read_sections()[section]
     )
     assert EXPECTED_OUTPUT[section] in printed
     assert not [
@@ -367,7 +384,9 @@ def test_a_parked_cluster_comes_back_with_its_data_and_its_parameters(
     desk: DocShell, staging: SameNameWorld
 ) -> None:
     put_key(staging, b"kept")
-    restore = desk.run_commands(PAGE[PARK_SECTION][0], answers=f"{STAGING_STACK}\n").splitlines()[-1]
+    restore = desk.run_commands(read_sections()[PARK_SECTION][0], answers=f"{STAGING_STACK}\n").splitlines()[
+        -1
+    ]
     assert not staging.exists
     desk.run_commands([restore])
     again = SameNameWorld(staging.playground, STAGING_STACK)
@@ -390,13 +409,13 @@ def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> No
     world = World(playground, "kept")
     world.resize(1)
     desk = DocShell(world, tmp_path / "desk").use_policy("on-call")
-    desk.run_and_keep_environment(PAGE[SETUP_SECTION][0])
+    desk.run_and_keep_environment(read_sections()[SETUP_SECTION][0])
     (playground.control_dir / "kept").mkdir(exist_ok=True)
     refused = json.dumps({"match": "/kept/snapshots/", "do": "refuse", "seconds": 0})
     with world.inject_fault("kept/calls", refused):
         assert world.try_delete() == "DELETE_FAILED"
     assert resolve_endpoint_addresses(playground, "kept") == {world.machines[0].address}
-    (delete,) = PAGE[FAILED_DELETION_SECTION]
+    (delete,) = read_sections()[FAILED_DELETION_SECTION]
     last_step = desk.run_commands([f"! {delete[0]}"]).rpartition("are lost:")[2].split("\n")[1]
     desk.run_commands([last_step], answers="kept\n")
     assert (world.machines, world.exists) == ([], False)

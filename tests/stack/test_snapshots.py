@@ -25,9 +25,6 @@ from tests.support.stacks.permissions import Role
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 
-PAGE = read_command_blocks("docs/guides/snapshots.md")
-TAKE_SNAPSHOT_COMMAND, LIST_SNAPSHOTS_COMMAND = PAGE["Snapshots"][0]
-(RESTORE_COMMANDS,) = PAGE["A new stack from a snapshot"]
 REVISION_BUMP = 10**9
 """A restore adds this number to the revision, so that no revision is used twice."""
 
@@ -100,6 +97,10 @@ def fill_database(gateway: EtcdClient, member: Member) -> None:
 def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    take_snapshot_command, list_snapshots_command = read_command_blocks("docs/guides/snapshots.md")[
+        "Snapshots"
+    ][0]
+    (restore_commands,) = read_command_blocks("docs/guides/snapshots.md")["A new stack from a snapshot"]
     world = new_world(playground, "snaps")
     # The check runs on this host, and reads the bucket's copy of etcd only if the members have its architecture.
     world.resize(
@@ -111,13 +112,13 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     put_key(world, b"k-before")
     put_key(world, b"k-second")
     desk = DocShell(world, tmp_path / "desk")
-    bucket, _, key = desk.run_commands([TAKE_SNAPSHOT_COMMAND]).strip().rpartition("s3://")[2].partition("/")
+    bucket, _, key = desk.run_commands([take_snapshot_command]).strip().rpartition("s3://")[2].partition("/")
     assert bucket == playground.get_outputs("snaps")["SnapshotsBucket"]
     s3 = playground.client("s3")
     data = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
     assert b"".join(verify_stream([data])) == data
     _, local_time, _, _, uri = (
-        desk.run_commands([f"TZ=JST-9 {LIST_SNAPSHOTS_COMMAND}"]).splitlines()[-1].split()
+        desk.run_commands([f"TZ=JST-9 {list_snapshots_command}"]).splitlines()[-1].split()
     )
     assert uri == f"s3://{bucket}/{key}"
     assert local_time.endswith("+0900")
@@ -133,7 +134,7 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
         "<bucket>/etcd/snapshots/<name>.db": f"{bucket}/{key}",
         "--stack etcd-restored": "--stack etcd-2 ClusterName=etcd-2 ClusterSize=2 …",
     }
-    DocShell(restored, tmp_path / "desk-2").deploy(RESTORE_COMMANDS, substitutions)
+    DocShell(restored, tmp_path / "desk-2").deploy(restore_commands, substitutions)
     restored.wait_for_healthy_voters(2)
     assert read_test_keys(restored) == {b"k-before", b"k-second"}
     # etcd tells clients that watch an old revision that it is compacted, so they reread everything.

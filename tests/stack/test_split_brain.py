@@ -20,7 +20,6 @@ from tests.support.stacks.manual_changes import run_on_machine
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
 
-((REPAIR_COMMAND,),) = read_command_blocks("docs/incidents/split-brain.md")["Split brain"]
 RESTORE_ALONE = """
 cd /var/lib/etcd
 etcdctl snapshot save one.db
@@ -57,6 +56,7 @@ def follow(desk: DocShell, world: World, output: str, pattern: str) -> str:
 def test_advice_loses_no_write_of_a_restored_member(
     playground_containers: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    ((repair_command,),) = read_command_blocks("docs/incidents/split-brain.md")["Split brain"]
     world = new_world(playground_containers, "split")
     world.resize(3)
     desk, machine = DocShell(world, tmp_path).use_policy("on-call"), world.get_machine(1)
@@ -68,7 +68,7 @@ def test_advice_loses_no_write_of_a_restored_member(
     status = desk.run_commands(["etcd-resize snapshot", "etcd-resize status || true"])
 
     assert "split-1 has split off into another cluster" in status
-    assert re.search(rf"^Next: {REPAIR_COMMAND}$", status.replace(" --stack split", ""), re.MULTILINE), status
+    assert re.search(rf"^Next: {repair_command}$", status.replace(" --stack split", ""), re.MULTILINE), status
     repair = follow(desk, world, status, "Next:")
     assert world.read_cluster_view().outsiders == (), repair
     (uri,) = re.findall(r"is saved in (s3://\S+)", repair)

@@ -23,12 +23,6 @@ from tests.support.processes.terraform import Terraform
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(1500)]
 
-((ROLE_COMMAND, GENERATE_COMMAND, _, APPLY_COMMAND),) = read_command_blocks(
-    "docs/guides/deployment-tools.md"
-)["Create or import a cluster"]
-(DOCUMENTED_CONFIGURATION,) = read_code_samples("docs/guides/deployment-tools.md", "hcl")
-(DESTROY_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "terraform destroy")
-(LIST_COMMANDS,) = read_command_blocks("docs/guides/monitoring.md")["List all clusters"]
 PROVIDER_BLOCK = 'provider "aws" {\n  skip_metadata_api_check = true\n}\n'
 """The provider gets its region and endpoint from the playground's environment variables."""
 RESOURCE_ID_PATTERN = re.compile(
@@ -85,18 +79,23 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
 def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     playground: Playground, tmp_path: Path, changes: str
 ) -> None:
+    ((role_command, generate_command, _, apply_command),) = read_command_blocks(
+        "docs/guides/deployment-tools.md"
+    )["Create or import a cluster"]
+    (documented_configuration,) = read_code_samples("docs/guides/deployment-tools.md", "hcl")
+    (list_commands,) = read_command_blocks("docs/guides/monitoring.md")["List all clusters"]
     newer = tools.SUPPORTED_ETCD_VERSIONS[-1]
     require_etcd(newer)
     world = World(playground, "etcd")
     first = TerraformConfiguration(world, tmp_path / "first")
     with pytest.raises(AssertionError, match=r"run etcd-resize --stack \S+ role"):
-        first.desk.run_commands([GENERATE_COMMAND])
-    first.desk.run_commands([ROLE_COMMAND, GENERATE_COMMAND])
-    assert RESOURCE_ID_PATTERN.sub("", first.text) == RESOURCE_ID_PATTERN.sub("", DOCUMENTED_CONFIGURATION), (
+        first.desk.run_commands([generate_command])
+    first.desk.run_commands([role_command, generate_command])
+    assert RESOURCE_ID_PATTERN.sub("", first.text) == RESOURCE_ID_PATTERN.sub("", documented_configuration), (
         "the page has what the command prints"
     )
     first.terraform.run("fmt", "-check", "etcd.tf")
-    printed = first.run(APPLY_COMMAND)
+    printed = first.run(apply_command)
     assert playground.get_outputs("etcd")["ClientEndpoints"] in printed
     assert (
         playground.get_stack_parameters("etcd")["EtcdVersion"],
@@ -106,7 +105,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
         tools.DEFAULT_ETCD_VERSION,
     )
     first.assert_empty_plan()
-    row = first.desk.run_commands(LIST_COMMANDS).splitlines()[1].split()
+    row = first.desk.run_commands(list_commands).splitlines()[1].split()
     assert row[:6] == ["etcd", playground.region, "3", "healthy", tools.DEFAULT_ETCD_VERSION, read_version()]
     (data,) = json.loads(first.desk.run_commands(["etcd-resize list --all-regions --json"]))
     assert (data["stack"], data["health"], data["next"]) == ("etcd", "healthy", "")
@@ -114,7 +113,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     with world.write_in_background_and_verify():
         for size in (5, 3):
             first.set_parameters(ClusterSize=size, StabilizationSeconds=0)
-            first.run(APPLY_COMMAND)
+            first.run(apply_command)
             assert world.has_healthy_voters(size)
     change_with_cli_and_import(world, first, second := TerraformConfiguration(world, tmp_path / "second"))
     if changes == "upgrades":
@@ -129,6 +128,9 @@ def change_with_cli_and_import(
 
     The cluster shrinks to one member, which makes the remaining steps faster.
     """
+    ((_, generate_command, _, apply_command),) = read_command_blocks("docs/guides/deployment-tools.md")[
+        "Create or import a cluster"
+    ]
     printed = first.desk.run_commands(["etcd-resize resize 1 --tag cost:center=a+b"])
     warning, _, update = printed.partition("UPDATE_")
     assert "its next apply will undo this change" in warning
@@ -141,8 +143,8 @@ def change_with_cli_and_import(
     deploy = world.playground.build_deploy_command("etcd", {"ManagedBy": ""}, world.playground.built_template)
     world.playground.run_command(*deploy, "--tags", "cost:center=a+b", timeout=600)
     before, machines = world.playground.get_stack_parameters("etcd"), world.fingerprint_machines()
-    second.desk.run_commands([GENERATE_COMMAND])
-    assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(APPLY_COMMAND)
+    second.desk.run_commands([generate_command])
+    assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(apply_command)
     assert world.playground.get_stack_parameters("etcd") == before | {
         "ManagedBy": "terraform",
         "AutomaticReplacement": "",
@@ -155,14 +157,17 @@ def change_with_cli_and_import(
 def replace_upgrade_and_change_release(
     world: World, configuration: TerraformConfiguration, newer: str
 ) -> None:
+    ((_, _, _, apply_command),) = read_command_blocks("docs/guides/deployment-tools.md")[
+        "Create or import a cluster"
+    ]
     before = list_instance_ids(world)
     configuration.set_parameters(Replace1="green")
-    configuration.run(APPLY_COMMAND)
+    configuration.run(apply_command)
     assert list_instance_ids(world) != before
     configuration.set_parameters(
         EtcdVersion=world.playground.format_etcd_version_parameter(newer), Members="green"
     )
-    configuration.run(APPLY_COMMAND)
+    configuration.run(apply_command)
     assert world.playground.get_outputs("etcd")["EtcdVersion"] == newer
     assert world.list_member_names() == ["etcd-1"]
 
@@ -177,18 +182,19 @@ def replace_upgrade_and_change_release(
     configuration.edit(
         *url.findall(configuration.text + configuration.desk.run_commands(["etcd-resize terraform"]))
     )
-    configuration.run(APPLY_COMMAND)
+    configuration.run(apply_command)
     deployed = world.playground.client("cloudformation").get_template(StackName="etcd")["TemplateBody"]
     assert "A new release" in str(deployed)
 
     configuration.set_parameters(Tls="off")
-    configuration.run(APPLY_COMMAND, status=1)
+    configuration.run(apply_command, status=1)
     assert "Tls" in configuration.desk.run_commands(["etcd-resize why"])
     assert world.fingerprint_machines() == machines
     configuration.set_parameters(Tls="on")
 
 
 def destroy_and_verify(world: World, configuration: TerraformConfiguration) -> None:
+    (destroy_command,) = read_commands_inline("docs/guides/deployment-tools.md", "terraform destroy")
     s3, bucket = world.playground.client("s3"), world.playground.get_outputs("etcd")["SnapshotsBucket"]
 
     def list_snapshots() -> set[str]:
@@ -199,9 +205,9 @@ def destroy_and_verify(world: World, configuration: TerraformConfiguration) -> N
         }
 
     before = list_snapshots()
-    assert "prevent_destroy" in configuration.run(DESTROY_COMMAND, status=1)
+    assert "prevent_destroy" in configuration.run(destroy_command, status=1)
     assert world.has_healthy_voters(1)
     configuration.edit("prevent_destroy = true", "prevent_destroy = false")
-    configuration.run(DESTROY_COMMAND)
+    configuration.run(destroy_command)
     assert (world.exists, world.machines) == (False, [])
     assert list_snapshots() - before, "there is a last snapshot"

@@ -40,10 +40,6 @@ from tests.support.processes.tls import Issuer
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 FORGED_ADDRESS = f"{TESTS_NETWORK}.220.11"
-PAGE = read_command_blocks("docs/guides/tls.md")
-(CLIENT_BUNDLE_COMMANDS,) = PAGE["Client certificate"]
-CA_ROTATION_STEPS = PAGE["Change the certificate authority"]
-(JOIN_COMMANDS,) = read_command_blocks("docs/guides/migrating.md")["With TLS"]
 
 
 def list_serials(crl: x509.CertificateRevocationList) -> set[str]:
@@ -55,10 +51,11 @@ def list_serials(crl: x509.CertificateRevocationList) -> set[str]:
 def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (client_bundle_commands,) = read_command_blocks("docs/guides/tls.md")["Client certificate"]
     world = new_world(playground, "sealed")
     world.resize(4)
     desk, bucket = DocShell(world, tmp_path), client_bundle.get_bucket_name(playground, "sealed")
-    assert ", sealed-1, " in desk.run_commands(CLIENT_BUNDLE_COMMANDS)
+    assert ", sealed-1, " in desk.run_commands(client_bundle_commands)
     (authority,) = desk.config_folder.rglob("ca.pem")
     bundle = read_bundle(authority.parent)
     s3 = playground.client("s3")
@@ -125,6 +122,7 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
 def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (join_commands,) = read_command_blocks("docs/guides/migrating.md")["With TLS"]
     existing, wrong_issuer = Issuer("theirs", tmp_path / "theirs"), Issuer("theirs", tmp_path / "strangers")
     existing.peers = ""
     bucket = "my-bucket"
@@ -149,7 +147,7 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
             desk = DocShell(valid, tmp_path / "desk")
             (desk.folder / "ca.pem").write_text(existing.authority.certificate)
             (desk.folder / "ca-key.pem").write_text(existing.authority.key)
-            desk.deploy(JOIN_COMMANDS, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
+            desk.deploy(join_commands, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
             assert valid.list_member_names([seed]) == ["core-1", "theirs-1"]
             valid.delete()
             assert valid.list_member_names([seed]) == ["theirs-1"]
@@ -159,6 +157,7 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
 
 def rotate_ca(world: World, desk: DocShell) -> None:
     """Run the page's three updates while clients write. The clients download a new bundle after each update."""
+    ca_rotation_steps = read_command_blocks("docs/guides/tls.md")["Change the certificate authority"]
     playground = world.playground
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
@@ -174,7 +173,7 @@ def rotate_ca(world: World, desk: DocShell) -> None:
     with DocumentedClients(
         desk.folder, fill_placeholders, command_prefix=playground.in_vpc_prefix
     ) as writers:
-        for update in CA_ROTATION_STEPS:
+        for update in ca_rotation_steps:
             world.client_bundle = client_bundle.create_bundle_loader(playground, world.stack)
             with world.write_in_background_and_verify():
                 desk.deploy(update)

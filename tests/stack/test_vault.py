@@ -18,9 +18,6 @@ from tests.support.processes.vault import Vault
 
 pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(1200)]
 
-REPLACE_ONE_COMMANDS, REPLACE_ALL_COMMANDS = read_command_blocks("docs/reference/earlier-releases.md")[
-    "No advertised name"
-]
 LAST_RELEASE_WITHOUT_NAMES = "0.9.0"
 WARNING = "advertise no DNS name"
 DROPPED_WRITE_PATTERN = re.compile("deadline exceeded|request timed out|leader changed|proposal dropped")
@@ -44,9 +41,10 @@ def start_vault(vault: Vault, desk: DocShell, playground: Playground) -> None:
 
 def replace_all_members_under_vault(vault: Vault, desk: DocShell) -> None:
     """Assert that Vault stays active and keeps its secrets, and that only a leader change may fail a write."""
+    _, replace_all_commands = read_command_blocks("docs/reference/earlier-releases.md")["No advertised name"]
     active_since = vault.call_api("GET", "sys/leader")["active_time"]
     with vault.write_secrets_in_background() as (names, errors):
-        assert WARNING not in desk.run_commands(REPLACE_ALL_COMMANDS)
+        assert WARNING not in desk.run_commands(replace_all_commands)
     print(f"\n{len(names)} writes succeeded, and {len(errors)} failed")  # noqa: T201
     assert len(errors) <= 1, errors
     assert all(map(DROPPED_WRITE_PATTERN.search, errors)), errors
@@ -73,6 +71,7 @@ def test_vault_with_default_settings_survives_the_replacement_of_all_members(
 def test_vault_survives_the_documented_steps_for_members_without_a_name(
     vault: Vault, playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    replace_one_commands, _ = read_command_blocks("docs/reference/earlier-releases.md")["No advertised name"]
     archives = {files.get_archive_version(archive): archive for archive in files.list_release_archives()}
     (tmp_path / "release").mkdir()
     release = build_release(archives[LAST_RELEASE_WITHOUT_NAMES], playground, tmp_path / "release")
@@ -88,7 +87,7 @@ def test_vault_survives_the_documented_steps_for_members_without_a_name(
     assert playground.get_outputs("etcd")["Outdated"].count("AdvertisedName") == 3
     assert WARNING in desk.run_commands(["etcd-resize replace --all --dry-run"])
 
-    assert WARNING not in desk.run_commands(REPLACE_ONE_COMMANDS)
+    assert WARNING not in desk.run_commands(replace_one_commands)
     vault.kill()
     vault.start()
     replace_all_members_under_vault(vault, desk)

@@ -19,15 +19,6 @@ from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(800)]
 
-MOVE_AWAY_COMMANDS, MOVE_BACK_COMMANDS = read_command_blocks("docs/incidents/zone-outage.md")[
-    "Availability zone outage"
-]
-(WARNING_SAMPLE,) = [
-    sample.strip()
-    for sample in read_code_samples("docs/incidents/zone-outage.md", "text")
-    if "Warning: the zone" in sample
-]
-
 
 def run_failing_status(shell: DocShell) -> tuple[str, str]:
     """Run ``status`` on a cluster that is not healthy, and return its output and its next command."""
@@ -63,6 +54,14 @@ def world(playground: Playground) -> Iterator[World]:
 def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
+    move_away_commands, move_back_commands = read_command_blocks("docs/incidents/zone-outage.md")[
+        "Availability zone outage"
+    ]
+    (warning_sample,) = [
+        sample.strip()
+        for sample in read_code_samples("docs/incidents/zone-outage.md", "text")
+        if "Warning: the zone" in sample
+    ]
     names = {"etcd-2": "story-2"}
     shell, before, old = (
         DocShell(world, tmp_path).use_policy("on-call"),
@@ -77,7 +76,7 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
             assert re.search(r"story-2 +NOT HEALTHY .* us-east-1b ", output), output
             assert command == "etcd-resize --stack story replace story-2 --zone us-east-1a", output
 
-            assert "The update has succeeded" in shell.run_commands(MOVE_AWAY_COMMANDS, names)
+            assert "The update has succeeded" in shell.run_commands(move_away_commands, names)
             output = shell.run_commands(["etcd-resize status"])
             assert f"waiting for EC2 to terminate {old.instance}" in output
             assert "spread the members when us-east-1b works again" in output
@@ -85,9 +84,9 @@ def test_a_member_leaves_a_failed_zone_and_returns_while_a_client_writes(
 
         assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         output = shell.run_commands(["etcd-resize status"])
-        assert WARNING_SAMPLE in output.replace("--stack story ", "").replace("story-2", "etcd-2")
+        assert warning_sample in output.replace("--stack story ", "").replace("story-2", "etcd-2")
 
-        shell.deploy(MOVE_BACK_COMMANDS, names)
+        shell.deploy(move_back_commands, names)
         assert "Warning" not in shell.run_commands(["etcd-resize status"])
     assert read_zone_letters(shell) == "abc"
     after = world.fingerprint_machines()

@@ -46,8 +46,6 @@ from tests.support.processes.etcd import require_etcd
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(600)]
 
 DEBIAN_RELEASES = ("bookworm", "trixie")
-# test_lost_quorum.py covers EC2.
-LOGIN_COMMANDS, _ = read_command_blocks("docs/incidents/manual-repair.md")["Log in to an instance"]
 DPKG_STATUS_PATH = "var/lib/dpkg/status"
 HEALTH_COMMAND = ("sh", "-lc", "etcdctl endpoint health")
 """The health check runs in a login shell, as it does for users, because the shell's profile sets the endpoint."""
@@ -184,6 +182,8 @@ def joined(debian: str, net: Network, tmp_path: Path) -> Iterator[tuple[HostClus
 def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
     joined: tuple[HostCluster, containers.Container], tmp_path: Path
 ) -> None:
+    # test_lost_quorum.py runs the second block, which needs EC2.
+    login_commands, _ = read_command_blocks("docs/incidents/manual-repair.md")["Log in to an instance"]
     cluster, machine = joined
     cluster.wait_for_status(lambda status: status.state == INSTALLING, "it installs")
     machine.run_until_success("test", "-e", "/usr/bin/etcd")
@@ -202,7 +202,7 @@ def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
     assert variables["ETCD_UNSUPPORTED_ARCH"] == names[platform.machine()]
 
     # A user needs to log in, but the instance has no SSH key.
-    subprocess.run(["sh", "-euc", "\n".join(LOGIN_COMMANDS)], cwd=tmp_path, check=True)
+    subprocess.run(["sh", "-euc", "\n".join(login_commands)], cwd=tmp_path, check=True)
     machine.stop()
     machine.set_user_data((tmp_path / "login.txt").read_bytes())
     # cloud-init reads EC2's metadata at every boot, but reads this machine's seed only once, so the cached seed

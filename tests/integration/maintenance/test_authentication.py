@@ -34,9 +34,6 @@ from tests.support.processes.tls import Issuer
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
-(CHECK_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
-    "Shared certificate with a common name"
-]
 PASSWORD = "secret"  # noqa: S105
 
 
@@ -184,6 +181,9 @@ def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
     cluster: ManagedCluster, addresses: list[str], tmp_path: Path
 ) -> None:
     """The clients start with the certificate of release 0.4, whose common name etcd's JSON gateway refuses."""
+    (check_certificate_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Shared certificate with a common name"
+    ]
 
     def fill_placeholders(text: str) -> str:
         text = re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", rf"{addresses[0][:-1]}\g<1>", text)
@@ -191,7 +191,7 @@ def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
 
     def check_certificate() -> int:
         return subprocess.run(
-            ["sh", "-euc", fill_placeholders("\n".join(CHECK_CERTIFICATE_COMMANDS))], check=False
+            ["sh", "-euc", fill_placeholders("\n".join(check_certificate_commands))], check=False
         ).returncode
 
     cluster.write_client_bundle(x509.Name.from_rfc4514_string("CN=client"))

@@ -35,14 +35,12 @@ QUOTA_BYTES = 4 * 1024 * 1024
 LARGE_VALUE = "x" * 500_000
 
 
-(NO_SPACE_COMMANDS,) = read_command_blocks("docs/reference/earlier-releases.md")[
-    "Compact a full database by hand"
-]
-
-
 def test_full_database_accepts_writes_after_the_documented_commands(
     etcd: Path, tmp_path: Path, addresses: list[str]
 ) -> None:
+    (no_space_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Compact a full database by hand"
+    ]
     identity = Identity("full", "full-1", addresses[0])
     settings = (("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),)
     spec = MemberSpec(identity, "full", settings=settings)
@@ -53,7 +51,7 @@ def test_full_database_accepts_writes_after_the_documented_commands(
         with pytest.raises(Refused, match="database space exceeded"):
             fill_database(gateway, member)
         assert gateway.observe_cluster().alarms == (f"NOSPACE on {member.label}",)
-        run_script("\n".join(NO_SPACE_COMMANDS), etcd.parent, identity.client_url)
+        run_script("\n".join(no_space_commands), etcd.parent, identity.client_url)
         gateway.measure_write_latency(member, HEALTH_KEY, "small")
         after = gateway.observe_cluster()
         assert after.alarms == ()
@@ -111,12 +109,15 @@ def run_script(script: str, programs: Path, endpoints: str) -> None:
 def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     hand_made: Callable[[int], UnmanagedCluster], etcd: Path
 ) -> None:
+    (no_space_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
+        "Compact a full database by hand"
+    ]
     cluster = hand_made(3)
     gateway = EtcdClient(cluster.endpoints)
     leader = make_leader(gateway, "m1")
     for _ in range(16):
         gateway.measure_write_latency(leader, HEALTH_KEY, LARGE_VALUE)
-    compact = [line for line in NO_SPACE_COMMANDS if "defrag" not in line and "disarm" not in line]
+    compact = [line for line in no_space_commands if "defrag" not in line and "disarm" not in line]
     run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = read_database_sizes(gateway)
     report = run_maintenance_action(

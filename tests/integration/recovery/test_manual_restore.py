@@ -22,14 +22,13 @@ from tests.support.processes.etcd import (
 
 pytestmark = pytest.mark.integration
 
-_, SNAPSHOT_FROM_COPY_COMMANDS = read_command_blocks("docs/incidents/manual-repair.md")[
-    "Rescue the data of a member"
-]
-
 
 def test_the_data_of_one_dead_member_is_restored_from_a_copy(
     etcd: Path, hand_made: Callable[[int], UnmanagedCluster], addresses: list[str], tmp_path: Path
 ) -> None:
+    _, snapshot_from_copy_commands = read_command_blocks("docs/incidents/manual-repair.md")[
+        "Rescue the data of a member"
+    ]
     etcdctl, etcdutl = etcd.parent / "etcdctl", etcd.parent / "etcdutl"
 
     def run(program: Path, *arguments: str) -> str:
@@ -47,7 +46,7 @@ def test_the_data_of_one_dead_member_is_restored_from_a_copy(
     cluster.stop()
 
     copy = tmp_path / "hand/m2.data"
-    script = "\n".join(("set -eu", *SNAPSHOT_FROM_COPY_COMMANDS)).replace("/var/lib/etcd/copy", str(copy))
+    script = "\n".join(("set -eu", *snapshot_from_copy_commands)).replace("/var/lib/etcd/copy", str(copy))
     subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
     snapshot = (tmp_path / "last.db").read_bytes()
     read_snapshot_metadata(lambda offset, length: snapshot[offset : offset + length], len(snapshot))

@@ -15,7 +15,6 @@ from tests.support.processes.addresses import FAULTS_NETWORK, find_free_port
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(420)]
 
-DOCUMENTED_COMMANDS = read_commands_inline("docs/contributing/promises.md", "python -m playground.faults")
 SAMPLE_FAULTS = (
     "killed after-add in 1 → 2, and is run again",
     "cancelled before-promote in a replacement",
@@ -38,11 +37,12 @@ CI_FAULT_COUNT = 1
 )
 def test_a_resize_survives_one_fault_of_each_kind(faults: tuple[str, ...], tmp_path: Path) -> None:
     """The faults are selected with the option that docs/contributing/promises.md documents."""
+    documented_commands = read_commands_inline("docs/contributing/promises.md", "python -m playground.faults")
     try:
         tools.find_etcd()
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
-    *_, select_option, example = shlex.split(DOCUMENTED_COMMANDS[0])
+    *_, select_option, example = shlex.split(documented_commands[0])
     assert any(name.startswith(example) for name in SAMPLE_FAULTS)
     result = tmp_path / "result.json"
     path_options = ["--directory", str(tmp_path / "cloud"), "--result", str(result)]

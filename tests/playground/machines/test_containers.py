@@ -45,7 +45,6 @@ from tests.support.stacks.permissions import ADMINISTRATOR_POLICY, create_role
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(600)]
 
 TIMEOUT_SECONDS = 60.0
-(SHELL_COMMANDS,) = read_command_blocks("docs/contributing/test-environments.md")["Open a shell on a machine"]
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -379,6 +378,9 @@ def test_an_instance_is_a_container(cloud: StackClient, of_stack: Machine) -> No
 @pytest.mark.stack
 def test_the_shell_runs_a_command_on_a_machine(cloud: StackClient, of_stack: Machine) -> None:
     """Both documented commands are run: one opens a shell, and the other runs a single command."""
+    (shell_commands,) = read_command_blocks("docs/contributing/test-environments.md")[
+        "Open a shell on a machine"
+    ]
     base_command = [
         sys.executable,
         "-m",
@@ -402,7 +404,7 @@ def test_the_shell_runs_a_command_on_a_machine(cloud: StackClient, of_stack: Mac
         assert process.returncode == 0, process.stderr
         return process.stdout
 
-    *_, shell, command = SHELL_COMMANDS
+    *_, shell, command = shell_commands
     assert run_documented_command(shell, "systemctl is-active etcd\n") == "active\n"
     assert "etcd.service" in run_documented_command(command)
     unknown = subprocess.run(

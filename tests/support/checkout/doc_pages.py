@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 from playground.host.tools import ROOT
 
@@ -49,6 +50,20 @@ def read_code_samples(page: str, language: str) -> list[str]:
         re.DOTALL | re.MULTILINE,
     )
     return [str(text) for text in matches]
+
+
+class PatroniSamples(NamedTuple):
+    """The YAML samples of docs/guides/patroni.md, in the order of the page."""
+
+    by_name: str
+    recommended: str
+    hosts_for_many_nodes: str
+    by_srv: str
+
+
+def read_patroni_samples() -> PatroniSamples:
+    """Return the samples of Patroni's configuration from the manual."""
+    return PatroniSamples(*read_code_samples("docs/guides/patroni.md", "yaml"))
 
 
 def read_commands_inline(page: str, prefix: str) -> list[str]:

@@ -18,10 +18,8 @@ from playground.host import tools
 from playground.host.waiting import wait_until
 from scripts.tools.debian import UnavailableError, run_command
 from scripts.tools.etcd import ensure_go_installed, run_go_build
-from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
+from tests.support.checkout.doc_pages import read_patroni_samples
 
-(ETCDCTL,) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
-BY_NAME, RECOMMENDED, HOSTS_FOR_MANY_NODES, BY_SRV = read_code_samples("docs/guides/patroni.md", "yaml")
 GO, PYTHON, JAVA, NODE = (
     (tools.ROOT / "examples/clients" / name).read_text(encoding="utf-8")
     for name in ("client.go", "client.py", "Etcd.java", "client.js")
@@ -237,7 +235,7 @@ class DocumentedClients:
     ) -> None:
         python, self._patroni = folder / "client.py", folder / "patroni.yml"
         # These clients also use clusters that have no DNS name.
-        self._etcd3 = substitute(BY_NAME.replace("[etcd.internal:2379, ", "["))
+        self._etcd3 = substitute(read_patroni_samples().by_name.replace("[etcd.internal:2379, ", "["))
         python.write_text(substitute(PYTHON) + PYTHON_WRITER_SOURCE, encoding="utf-8")
         self._patroni.write_text(self._etcd3, encoding="utf-8")
         self.go = ClientProgram(

@@ -21,8 +21,6 @@ PUBLISH_RETRY_SECONDS = 7.0
 A new member may lose its first announcement while it applies the leader's snapshot. Until the next one, it does not
 respond, and logs ``failed to publish local member``.
 """
-(RESIZE_COMMANDS,) = read_command_blocks("docs/guides/deployment-tools.md")["sam"]
-SAM_DELETE_COMMANDS = read_commands_inline("docs/guides/deployment-tools.md", "sam delete")
 
 
 def create_and_verify(world: World, version: str, **parameters: str) -> None:
@@ -36,11 +34,12 @@ def create_and_verify(world: World, version: str, **parameters: str) -> None:
 def grow_and_verify(
     world: World, desk: DocShell, version: str, initial_machines: dict[str, tuple[str, str, int | None]]
 ) -> None:
+    (resize_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["sam"]
     event_count = len(world.event_summaries)
     publish_a_newer_image(world.playground)
     # Simulate weeks of idleness, in which a schedule keeps the function active.
     with world.inject_fault("idle"):
-        desk.deploy(RESIZE_COMMANDS, {"ClusterSize=5": "ClusterSize=3"})
+        desk.deploy(resize_commands, {"ClusterSize=5": "ClusterSize=3"})
     events = world.event_summaries[event_count:]
     assert (events[0], events[-1]) == ("Update Settings", "Update Cluster")
     assert sorted(events[1:-1]) == ["Create Member2", "Create Member3", "start 2", "start 3"]
@@ -120,9 +119,10 @@ def shrink_and_verify(world: World, initial_machines: dict[str, tuple[str, str, 
 
 
 def delete_and_verify(world: World, desk: DocShell) -> None:
+    sam_delete_commands = read_commands_inline("docs/guides/deployment-tools.md", "sam delete")
     bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
     event_count, uploads = len(world.event_summaries), list_uploaded_objects(world.playground)
-    desk.run_commands(SAM_DELETE_COMMANDS, answers="y\n" * 3)
+    desk.run_commands(sam_delete_commands, answers="y\n" * 3)
     assert list_uploaded_objects(world.playground) == uploads, "other stacks may use these files"
     assert world.event_summaries[event_count:] == [
         "Delete Cluster",
