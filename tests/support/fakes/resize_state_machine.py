@@ -275,10 +275,14 @@ class ResizeStateMachine:
     def _needs_repair(self) -> bool:
         """Return whether only ``repair`` can go on, which these fakes cannot run.
 
-        Removals that leave a single voter look like ``--force-new-cluster`` if their event could not record them.
+        Removals that leave a single voter look like ``--force-new-cluster`` if their event could not record them. A
+        learner that a cancelled update has added after its rollback counts as a foreign member.
         """
-        is_alone = len(self.world.etcd.voters) == 1 < len(self.world.machines)
-        return is_alone and any(finding.kind == "split" for finding in checks.run_status(self.deployer))
+        etcd = self.world.etcd
+        may_need_repair = len(etcd.voters) == 1 < len(self.world.machines) or etcd.voters != etcd.members
+        return may_need_repair and any(
+            finding.kind in {"split", "foreign"} for finding in checks.run_status(self.deployer)
+        )
 
     def _follow_advice(self) -> None:
         """Let the schedules run, and then make the updates that ``status`` advises until all promises hold."""

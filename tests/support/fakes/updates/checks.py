@@ -31,7 +31,7 @@ from tests.support.fakes.updates.schedules import invoke_health_function
 Promise = Literal["members", "names", "certificates"]
 SETTLE_SECONDS = 120
 FINDING_KINDS: dict[Promise, set[str]] = {
-    "members": {"ghost", "stray", "size", "learner", "quorum"},
+    "members": {"ghost", "stray", "foreign", "size", "learner", "quorum"},
     "names": {"missing", "obsolete-dns", "dns", "dns-record", "new-clients", "quorum"},
     "certificates": {"certificate", "new-clients", "quorum"},
 }
