@@ -5,15 +5,13 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from playground.client.local import Playground
-from playground.host.tools import TOOLS_DIR, find_sam, find_uv
+from playground.host.tools import TOOLS_DIR, find_sam
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from scripts.interface import files
@@ -30,7 +28,8 @@ TOOLS_PAGE = read_command_blocks("docs/guides/deployment-tools.md")
 INSTALL_STEP, ROLE_STEP, SAVE_STEP, CREATE_STEP, RESIZE_STEP, STATUS_STEP = PAGE[
     "Create and resize a cluster"
 ]
-SAVE_OUTPUT, CREATE_OUTPUT, RESIZE_OUTPUT, STATUS_OUTPUT, _ = read_code_samples("README.md", "text")
+RESIZE_OUTPUT, STATUS_OUTPUT, _ = read_code_samples("README.md", "text")
+(RESIZE_DIFF,) = read_code_samples("README.md", "diff")
 ((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = read_command_blocks("CONTRIBUTING.md")[
     "Deploy with the clone's own sam"
 ]
@@ -62,15 +61,18 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
     world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
     file = desk.folder / "samconfig.toml"
-    activate_new_python_environment(desk, tmp_path / "python")
-    desk.run_verbatim([*INSTALL_STEP, *ROLE_STEP])
+    remove_uv_from_path(desk)
+    desk.run_and_keep_environment(INSTALL_STEP, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
+    desk.run_verbatim(ROLE_STEP)
     assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
     desk.use_policy("deploy")  # Only `etcd-resize role` needs an administrator.
-    assert_output_matches(desk.run_verbatim(SAVE_STEP), SAVE_OUTPUT)
+    assert "Saved in [default.deploy.parameters]" in desk.run_verbatim(SAVE_STEP)
+    old_line, new_line = (line[1:] for line in RESIZE_DIFF.splitlines())
+    assert old_line in file.read_text(encoding="utf-8").splitlines()
     desk.add_playground_parameters()
     assert_nothing_is_deployed(world, desk, "sam deploy")
 
-    assert_output_matches(desk.run_verbatim(CREATE_STEP), CREATE_OUTPUT)
+    assert "Successfully created/updated stack - etcd " in desk.run_verbatim(CREATE_STEP)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
@@ -81,9 +83,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "neither an environment for the existing stack nor a dry run changes anything"
     )
-    file.write_text(
-        file.read_text(encoding="utf-8").replace("ClusterSize=3", "ClusterSize=5"), encoding="utf-8"
-    )
+    file.write_text(file.read_text(encoding="utf-8").replace(old_line, new_line), encoding="utf-8")
     assert_output_matches(desk.run_verbatim(RESIZE_STEP), RESIZE_OUTPUT)
     assert_output_matches(desk.run_verbatim(STATUS_STEP), STATUS_OUTPUT)
 
@@ -189,11 +189,10 @@ def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     )
 
 
-def activate_new_python_environment(desk: DocShell, folder: Path) -> None:
-    """Put a Python environment that has only pip on the shell's PATH, and remove each folder that contains uv."""
-    subprocess.run([find_uv(), "venv", "--quiet", "--seed", "--python", sys.executable, folder], check=True)
+def remove_uv_from_path(desk: DocShell) -> None:
+    """Remove each folder that contains uv from the shell's PATH, because a user's computer need not have uv."""
     entries = desk.run_commands(['printf %s "$PATH"']).split(os.pathsep)
-    path = [str(folder / "bin"), *(entry for entry in entries if not shutil.which("uv", path=entry))]
+    path = [entry for entry in entries if not shutil.which("uv", path=entry)]
     desk.run_and_keep_environment([f"export PATH={shlex.quote(os.pathsep.join(path))} UV="])
 
 

@@ -25,7 +25,7 @@ from tests.support.stacks.permissions import read_denials, sign_in_as_operator
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
-(INSTALL_FROM_CLONE_COMMAND,), *_ = read_command_blocks("README.md")["Create and resize a cluster"]
+(*_, INSTALL_FROM_CLONE_COMMAND), *_ = read_command_blocks("README.md")["Create and resize a cluster"]
 ((ROLE_COMMAND, DEPLOY_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")["Without sam"]
 (INSTALL_WHEEL_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "pip install")
 (VERSION_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
