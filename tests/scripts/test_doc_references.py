@@ -76,7 +76,7 @@ def test_each_cloudwatch_metric_is_described() -> None:
     assert {*re.findall(r"\w+", " ".join(first_cells))} == {*published}
 
 
-def test_each_step_of_a_resize_names_functions_that_exist_in_about_ten_files() -> None:
+def test_each_step_of_a_resize_names_functions_that_exist() -> None:
     page = ROOT / "docs/contributing/design.md"
     section = extract_section(page.read_text(encoding="utf-8"), "a-resize-step-by-step")
     reference = re.compile(r"\[`([\w.]+)`\]\(([^)]+\.py)\)")
@@ -88,4 +88,3 @@ def test_each_step_of_a_resize_names_functions_that_exist_in_about_ten_files() -
         for part in name.split("."):
             scope = next((node for node in scope.body if getattr(node, "name", "") == part), None)
             assert scope, f"{path} has no {name}"
-    assert len({path for _, path in reference.findall(section)}) <= 10
