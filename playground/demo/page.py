@@ -30,6 +30,8 @@ HEADER_HEIGHT, EVENTS_HEIGHT, ROW_HEIGHT, GAP_HEIGHT, LATENCY_HEIGHT, FOOTER_HEI
     54.0,
 )
 """Heights of the picture's parts, from top to bottom: steps, events, one member, a gap, writes, axis and legend."""
+MIN_BAR_WIDTH, MIN_LEARNER_WIDTH = 1.5, 7.0
+"""The smallest widths of a member's bars. A learner is often promoted within a second, and would not be visible."""
 LEGEND_LABELS = {
     "booting": "boots",
     "learner": "learner",
@@ -187,8 +189,8 @@ def render_timeline(result: Mapping[str, Any], *, brief: bool = True) -> str:
 def _trim_result_for_brief_timeline(result: Mapping[str, Any]) -> dict[str, Any]:
     """Return a simplified copy of a demo's result, from which the README's timeline chart is drawn.
 
-    The copy has no events and no learner phases, which last under a second. The steps that create or delete the
-    stack are also left out, unless there are no other steps. All times are relative to the first remaining step.
+    The copy has no events. The steps that create or delete the stack are also left out, unless there are no other
+    steps. All times are relative to the first remaining step.
     """
     steps = [step for step in result["steps"] if step["from"] and step["to"]] or result["steps"]
     begin = min((step["at"] for step in steps), default=0.0)
@@ -196,7 +198,6 @@ def _trim_result_for_brief_timeline(result: Mapping[str, Any]) -> dict[str, Any]
     bars = [
         {**bar, "begin": max(bar["begin"] - begin, 0.0), "end": min(bar["end"] - begin, seconds)}
         for bar in result["members"]
-        if bar["role"] != "learner"
     ]
     return {
         **result,
@@ -291,12 +292,14 @@ class _TimelineDrawing:
     def _draw_members(self) -> Iterator[str]:
         for name in self.names:
             yield _draw_text(6, self.get_member_row_y(name) + 15, name)
-        for bar in self.bars:
-            x, width = self.time_to_x(bar["begin"]), self.time_to_x(bar["end"]) - self.time_to_x(bar["begin"])
+        # The learners come last, because their widened bars cover the end of the boot.
+        for bar in sorted(self.bars, key=lambda bar: bar["role"] == "learner"):
+            left, right = self.time_to_x(bar["begin"]), self.time_to_x(bar["end"])
+            if bar["role"] == "learner":
+                left = min(left, right - MIN_LEARNER_WIDTH)
             title = f"{bar['name']}: {bar['role']}, {bar['begin']:.1f} s to {bar['end']:.1f} s"
-            yield _draw_box(
-                bar["role"], x, self.get_member_row_y(bar["name"]) + 4, max(width, 1.5), 14, title
-            )
+            top = self.get_member_row_y(bar["name"]) + 4
+            yield _draw_box(bar["role"], left, top, max(right - left, MIN_BAR_WIDTH), 14, title)
         for event in self.events:
             if event["kind"] == "machine" and event["what"] == "stop":
                 name = get_event_member_label(event)

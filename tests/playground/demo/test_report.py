@@ -219,12 +219,20 @@ def test_readme_diagram_shows_only_resizes_and_a_matching_legend(tmp_path: Path)
     assert {
         "1 → 2 members",
         "boots",
+        "learner",
         "member",
         "leader",
         "in the playground, not on AWS: 900 writes with retries, 0 failed",
     } <= texts
-    assert not {"0 → 1 members", "events", "learner", "stops", "refused"} & texts
+    assert not {"0 → 1 members", "events", "stops", "refused"} & texts
     assert len(find_elements_with_tooltip(picture, "booting")) == 1
+    assert len(find_elements_with_tooltip(picture, "learner")) == 1
+
+
+def test_learner_of_a_few_milliseconds_is_visible() -> None:
+    bars = [{**bar, "begin": 14.49} if bar["role"] == "learner" else bar for bar in RESULT["members"]]
+    (learner,) = find_elements_with_tooltip(page.render_timeline(RESULT | {"members": bars}), "learner")
+    assert float(learner.attrib["width"]) == page.MIN_LEARNER_WIDTH
 
 
 def test_the_timeline_of_the_page_has_all_members_and_events() -> None:
