@@ -48,7 +48,7 @@ from scripts.tools.etcd import run_go_build
 Command: TypeAlias = Sequence[str | Path]
 
 PROGRAMS_DIR = tools.ROOT / "bench/client_programs"
-PAGE_FILE = tools.ROOT / "docs/contributing/client-tests.md"
+PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
 TABLE_MARKER = "<!-- figures: written by make bench-clients OPTIONS=--write-page -->"
 STACK_NAME, INITIAL_SIZE = "etcd", 3
 REPLACE_STEP = "replace"
@@ -376,7 +376,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--write-page",
         action="store_true",
-        help="also write the table into docs/contributing/client-tests.md",
+        help="also write the table into docs/contributing/benchmarks.md",
     )
     parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     add_directory_option(parser, tools.ROOT / "build/bench/clients")

@@ -41,6 +41,7 @@ MOVED_LINKS = {
 A page that has only moved to another folder needs no entry, because it is found by its file name.
 """
 MERGED_TOPICS = {
+    "client-tests": "docs/contributing/benchmarks.md#client-libraries",
     "cloud-init": "docs/reference/dialects.md#cloud-init",
     "coreos-cloudinit": "docs/reference/dialects.md#coreos-cloudinit",
     "existing-cluster": "docs/guides/migrating.md#add-members-to-an-existing-cluster",
