@@ -90,7 +90,20 @@ def _find_evidence_of_lateness(
         return _judge_cluster_event(services, request, status, stored, state)
     if stored and status == ROLLBACK_STATUS and _are_settings_left_behind_by_rollback(request, stored):
         return Overtaken("this event has arrived after the rollback of its settings")
+    if stored and status == UPDATE_STATUS and _restores_applied_settings(services, request, stored):
+        # Only a rollback that sees its own status records the evidence against the events of the failed update.
+        return Retryable("this event looks like a rollback, so the stack's status may be outdated")
     return None
+
+
+def _restores_applied_settings(services: Services, request: Request, stored: StoredSettings) -> bool:
+    """Return whether a new event asks for the settings that the cluster has already applied, as a rollback does."""
+    return (
+        stored.origin == "update"
+        and stored.lock.event_id != request.event_id
+        and hash_properties(request.raw_properties)
+        == services.state_store.read_state(request.prefix)[0].digest
+    )
 
 
 def _are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
@@ -126,10 +139,14 @@ def _judge_event_during_rollback(
     A rollback lists members that the cluster has had. The digests prove that the stored records know the update,
     because a state that was rebuilt has forgotten the earlier members. An event that lists such members can also be a
     rollback whose settings were stored under an outdated status.
+
+    An update that changes only SubnetIds stores no settings, so their origin says nothing about it.
     """
     current_digest = hash_properties(stored.properties)
     known_digests = {current_digest, hash_properties(stored.previous_properties)}
-    if stored.origin != "update" or not {properties.digest, state.digest} <= known_digests:
+    if not {properties.digest, state.digest} <= known_digests:
+        return None
+    if stored.origin != "update" and properties.digest != state.digest:
         return None
     if tuple(map(str, properties.members)) not in state.reconciled_member_lists:
         return Overtaken("this event has arrived during the rollback of its update")

@@ -131,14 +131,42 @@ def test_cancelled_shrink_removes_no_member(world: FakeStack, moment: str) -> No
     assert (world.list_member_names(), world.stack().state) == (members, state)
 
 
-def test_cancelled_shrink_removes_no_member_if_its_rollback_saw_an_outdated_status(world: FakeStack) -> None:
+@pytest.mark.parametrize("moment", ["rollback", "next update"])
+@pytest.mark.parametrize("has_grown", [True, False], ids=["earlier members", "other members"])
+def test_cancelled_shrink_removes_no_member_if_its_rollback_saw_an_outdated_status(
+    moment: str, *, has_grown: bool
+) -> None:
+    world = FakeStack()
+    world.resize(1 if has_grown else 3)
+    world.resize(3)
     late, roll_back = begin_shrink(world)
     set_status(world, ROLLBACK_STATUS, outdated=UPDATE_STATUS)
     roll_back()
     world.clock.sleep(OUTDATED_SECONDS + 1)
+    if moment == "next update":
+        begin_growth(world)
     with pytest.raises(Overtaken):
         deliver(world, late)
-    assert world.etcd.history == []
+    assert len(world.etcd.voters) == 3
+
+
+def test_late_return_to_the_earlier_settings_does_not_drop_later_events(world: FakeStack) -> None:
+    """The rollback has seen an outdated status, so the late event could pass for the rollback of the growth."""
+    late = build_settings_event(world)
+    world.reconcile(begin_growth(world))
+    set_status(world, ROLLBACK_STATUS, outdated=UPDATE_STATUS)
+    world.roll_back_settings(world.settings)
+    world.clock.sleep(OUTDATED_SECONDS + 1)
+    deliver(world, late)
+    set_status(world, UPDATE_STATUS)
+    assert "Endpoints" in world.send_cluster_event(world.member_entries)
+
+
+def test_update_that_restores_the_applied_settings_is_handled(world: FakeStack) -> None:
+    """This is how a user undoes a failed update whose rollback was disabled."""
+    begin_shrink(world)
+    world.send_settings_event(ClusterSize="3")
+    assert world.stack().settings.size == 3
 
 
 def test_cancelled_shrink_to_the_earlier_members_waits_for_the_rollback_of_its_settings(
@@ -220,14 +248,18 @@ def test_rollback_is_handled_after_the_state_was_rebuilt(world: FakeStack) -> No
     assert world.stack().state.reconciled_member_lists[0] == tuple(members)
 
 
-def test_cancelled_replacement_with_unchanged_settings_adds_no_member(world: FakeStack) -> None:
-    """A change of SubnetIds replaces members, but has the digest of its own rollback."""
+@pytest.mark.parametrize("origin", ["update", "rollback", ""], ids=["update", "rollback", "release 0.10"])
+def test_cancelled_replacement_with_unchanged_settings_adds_no_member(world: FakeStack, origin: str) -> None:
+    """A change of SubnetIds replaces members, but has the digest of its own rollback, whatever has stored it."""
+    stored = world.bucket.kept_settings
+    stored[events.STATE_PREFIX] = replace(stored[events.STATE_PREFIX], origin=origin)
     late = build_cluster_event(
         world, [*world.member_entries[:2], world.create_member(3, world.member_entries)]
     )
     set_status(world, ROLLBACK_STATUS)
     with pytest.raises(Overtaken):
         deliver(world, late)
+    assert "Endpoints" in world.send_cluster_event(world.member_entries)
     assert world.etcd.history == []
 
 
@@ -296,11 +328,16 @@ def test_rollback_survives_an_outdated_status(world: FakeStack, outdated: str) -
     assert len(world.etcd.voters) == 3
 
 
-def test_rollback_of_the_settings_survives_an_outdated_status_without_a_quorum(world: FakeStack) -> None:
+@pytest.mark.parametrize("has_grown", [True, False])
+def test_rollback_of_the_settings_survives_an_outdated_status_without_a_quorum(
+    world: FakeStack, *, has_grown: bool
+) -> None:
     settings, stored = world.settings, world.stack().stored_settings
-    world.send_settings_event(ClusterSize="5")
-    world.kill(1)
-    world.kill(2)
+    members = begin_growth(world)
+    if has_grown:
+        world.reconcile(members)
+    for number in (1, 2, 3):
+        world.kill(number)
     set_status(world, ROLLBACK_STATUS, UPDATE_STATUS)
     world.clock.sleep(1)
     world.roll_back_settings(settings)
