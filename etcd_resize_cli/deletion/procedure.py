@@ -72,7 +72,7 @@ class _Deletion:
         An unsafe deletion would fail halfway, after CloudFormation has deleted the functions that a retry needs.
         """
         if self._stack.status == "DELETE_FAILED":
-            return None if self._force else self._check_after_failed_deletion()
+            return self._check_after_failed_deletion()
         if self._stack.status == "DELETE_IN_PROGRESS":
             return None
         health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(self._account, self._stack)
@@ -87,7 +87,7 @@ class _Deletion:
         return health
 
     def _check_after_failed_deletion(self) -> HealthReport | None:
-        """Return the cluster's health if the failed deletion has left all that a snapshot needs, and otherwise None."""
+        """Return the cluster's health if the failed deletion has left working functions, and otherwise None."""
         account, stack = self._account, self._stack
         remaining = last_snapshot.list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
@@ -95,9 +95,11 @@ class _Deletion:
             account, stack
         ):
             health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(account, stack)
-            if health.has_quorum and not obstacle:
-                _require_no_foreign_voters(stack, health)
+            _require_no_foreign_voters(stack, health)
+            if (health.has_quorum or health.state == UNAVAILABLE) and not obstacle:
                 return health
+        if self._force:
+            return None
         self._require_saved_data()
         if "Cluster" in remaining and "Provider" not in remaining:
             self._refuse("nothing was deleted, because the functions that a retry needs are gone")

@@ -335,7 +335,9 @@ def test_outdated_status_does_not_hide_that_the_functions_are_gone() -> None:
 @pytest.mark.parametrize(
     "obstacle", ["", "accepted before", "no quorum", "no proxy", "recovery", "foreign voter"]
 )
-def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot(obstacle: str) -> None:
+def test_failed_deletion_that_has_left_the_functions_is_checked_like_the_first(
+    obstacle: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     account = DeletableAccount(status="DELETE_FAILED", resources=("Cluster", "Provider", "Watch"))
     account.resources += () if obstacle == "no proxy" else ("Inside",)
     if obstacle == "accepted before":
@@ -358,11 +360,14 @@ def test_failed_deletion_that_has_left_the_functions_is_repeated_with_a_snapshot
         managed = [{"name": NAMES.name, "address": NAMES.address, "instance": "i-1"}]
         account.report = {**HEALTHY_REPORT, "members": voters, "managed": managed}
     account.handle_delete = account.accept_deletion
-    if obstacle:
-        assert_nothing_is_deleted(account)
-    else:
+    if obstacle in {"", "no quorum"}:
         account.run_delete()
         assert account.status == "DELETE_COMPLETE"
+        assert ("gets no last snapshot" if obstacle else "gets a last snapshot") in capsys.readouterr().out
+    else:
+        assert_nothing_is_deleted(account)
+    if obstacle == "foreign voter":
+        assert "more-1 would lose the quorum" in assert_nothing_is_deleted(account, "--without-snapshot")
 
 
 def test_deletion_is_not_repeated_if_the_cluster_remains_without_its_functions() -> None:
