@@ -6,11 +6,17 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud import instance_power
+from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
+from etcd_resize_cli.cloud.stacks import fetch_processed_template
+from etcd_resize_cli.diagnosis.progress import select_pending_events
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -94,17 +100,84 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
 def test_terminated_single_member_recovers_from_the_newest_snapshot(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    """Meanwhile, CloudFormation gives outdated answers and omits the outputs, which must mislead no command."""
     world = new_world(playground, "lone")
     world.resize(1)
     put_key(world, b"kept")
     desk = DocShell(world, tmp_path).use_policy("on-call")
-    desk.run_commands(["etcd-resize snapshot"])
-    terminate_members(world, [1])
-    printed = desk.run_commands(REPAIR_COMMANDS, answers="lone\n")
-    assert "No member has its data any more" in printed
-    assert read_test_keys(world) == {b"kept"}
-    world.resize(3)
-    assert read_test_keys(world) == {b"kept"}
+    with world.inject_fault("eventual-consistency", "10"):
+        desk.run_commands(["etcd-resize snapshot"])
+        terminate_members(world, [1])
+        printed = desk.run_commands(REPAIR_COMMANDS, answers="lone\n")
+        assert "No member has its data any more" in printed
+        assert read_test_keys(world) == {b"kept"}
+        desk.run_commands(["etcd-resize resize 3"])
+        assert (world.status, read_test_keys(world)) == ("UPDATE_COMPLETE", {b"kept"})
+        printed = desk.run_commands(["! etcd-resize replace lone-1 EtcdVersion=3.6.71"])
+        assert "lone: UPDATE_ROLLBACK_COMPLETE after" in printed
+
+        outputs = playground.get_outputs(world.stack)
+        fail_update_and_rollback(world)
+        assert_outputs_are_derived(world)
+        reader = DocShell(world, tmp_path / "reader").use_policy("read-only")
+        assert "3 of 3 members are healthy" in reader.run_commands(["etcd-resize status || true"])
+        printed = desk.run_commands(
+            ["etcd-resize connect", "etcd-resize repair --yes", "etcd-resize delete --yes"]
+        )
+    assert f"ETCDCTL_ENDPOINTS={outputs['ClientEndpoints']}\n" in printed
+    assert "lone: UPDATE_ROLLBACK_COMPLETE after" in printed
+    assert f"restore s3://{outputs['SnapshotsBucket']}/lone/snapshots/last-" in printed
+    assert world.status == "DELETE_COMPLETE"
+
+
+def fail_update_and_rollback(world: World) -> None:
+    """Cancel an update after its settings are stored, and lose the response to their rollback."""
+    client = world.playground.client("cloudformation")
+
+    def is_cluster_event_held() -> bool:
+        pending = select_pending_events(iter_stack_events(client, world.stack))
+        return any(event["LogicalResourceId"] == "Cluster" for event in pending)
+
+    with world.inject_fault("hold", "Update Custom::EtcdCluster"):
+        world.playground.start_stack_update(world.stack, {"StabilizationSeconds": "1"})
+        wait_until(is_cluster_event_held, "the settings are stored", timeout=60)
+        (world.playground.control_dir / "lose").write_text("Update Custom::EtcdSettings", encoding="utf-8")
+        client.cancel_update_stack(StackName=world.stack)
+    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
+
+
+def assert_outputs_are_derived(world: World) -> None:
+    """Assert that the command can derive the real outputs of the stack, and those of a member's stack."""
+    playground, account = world.playground, Mock(client=world.playground.client)
+    for name, count in ((world.id, 8), (playground.get_physical_ids(world.stack)["Member1"], 2)):
+        stack_id, parameters = playground.get_stack_id(name), playground.get_stack_parameters(name)
+        derived = DerivedOutputs(
+            account, stack_id, parameters, partial(fetch_processed_template, account, stack_id)
+        )
+        assert len(derived) == count
+        assert dict(derived).items() <= playground.get_outputs(name).items()
+
+
+@pytest.mark.long
+def test_restore_and_repair_work_after_an_update_has_failed_without_a_rollback(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "paused")
+    world.resize(1)
+    put_key(world, b"kept")
+    desk = DocShell(world, tmp_path).use_policy("on-call")
+    uri = desk.run_commands(["etcd-resize snapshot"]).strip()
+    playground.start_stack_update(world.stack, {"EtcdVersion": "3.6.71"}, DisableRollback=True)
+    assert world.wait_for_stack_operation() == "UPDATE_FAILED"
+    with world.inject_fault("eventual-consistency", "10"):
+        assert "rollback-stack --stack-name paused" in desk.run_commands(["! etcd-resize resize 2"])
+        put_key(world, b"discarded")
+        desk.run_commands([f"etcd-resize restore {uri} --yes"])
+        assert (world.status, read_test_keys(world)) == ("UPDATE_FAILED", {b"kept"})
+        terminate_members(world, [1])
+        assert "is rolled back first" in desk.run_commands(["etcd-resize repair --yes"])
+    assert world.status == "UPDATE_COMPLETE"
+    assert b"kept" in read_test_keys(world)
 
 
 @contextmanager
