@@ -32,10 +32,12 @@ HEADER_HEIGHT, EVENTS_HEIGHT, ROW_HEIGHT, GAP_HEIGHT, LATENCY_HEIGHT, FOOTER_HEI
 """Heights of the picture's parts, from top to bottom: steps, events, one member, a gap, writes, axis and legend."""
 MIN_BAR_WIDTH, MIN_LEARNER_WIDTH = 1.5, 7.0
 """The smallest widths of a member's bars. A learner is often promoted within a second, and would not be visible."""
+STEP_TITLE_WIDTH = 130.0
+"""The width that a title like "3 → 5 members" needs. A narrower step shows only the numbers."""
 LEGEND_LABELS = {
     "booting": "boots",
     "learner": "learner",
-    "voter": "member",
+    "voter": "voter",
     "leader": "leader",
     "halt": "stops",
 }
@@ -275,7 +277,8 @@ class _TimelineDrawing:
                 self.time_to_x(step["at"] + step["seconds"]) - self.time_to_x(step["at"]),
             )
             yield _draw_box("band", x + 1, 4, width - 2, self.bottom - 4, f"{step['seconds']:.1f} s")
-            unit = " members" if not self.events and step["from"] != step["to"] else ""
+            has_unit = not self.events and step["from"] != step["to"] and width >= STEP_TITLE_WIDTH
+            unit = " members" if has_unit else ""
             yield _draw_text(x + 6, 21, format_short_step_title(step) + unit, 'class="step"')
         for time in compute_axis_ticks(self.begin, self.end):
             yield _draw_line(

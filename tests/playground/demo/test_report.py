@@ -220,7 +220,7 @@ def test_readme_diagram_shows_only_resizes_and_a_matching_legend(tmp_path: Path)
         "1 → 2 members",
         "boots",
         "learner",
-        "member",
+        "voter",
         "leader",
         "in the playground, not on AWS: 900 writes with retries, 0 failed",
     } <= texts
