@@ -33,7 +33,7 @@ from etcd_resize.compatibility import dns_records
 from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Missing, Refused
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.records import State
+from etcd_resize.model.records import StackDescription, State
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
 from etcd_resize.planning.dns import (
@@ -292,7 +292,7 @@ def _check_new_subnets_reach_s3(request: Event) -> None:
         problem = vpc.find_subnet_move_problem(
             before, [subnet for subnet in after if subnet not in in_use], tables
         )
-        if not problem or Stacks().describe(stack).status in ROLLBACK_STATUSES:
+        if not problem or _may_be_rollback(Stacks().describe(stack), after):
             return
         if any(state.recovery.unfinished or state.restarts_on_new_instances for state in _read_states()):
             return
@@ -300,6 +300,16 @@ def _check_new_subnets_reach_s3(request: Event) -> None:
         logger.warning("cannot check whether the new subnets reach S3: %s", reason.full_message)
         return
     raise Refused.from_problem(problem)
+
+
+def _may_be_rollback(stack: StackDescription, subnets: Sequence[str]) -> bool:
+    """Return whether a move to ``subnets`` may be a rollback, although the stack's description may be outdated.
+
+    A description from before a rollback shows either the failed update with its other subnets, or the stack at rest
+    with these ones. For an update, it is the other way round.
+    """
+    has_subnets = stack.parameters.get("SubnetIds", "").replace(",", " ").split() == [*subnets]
+    return stack.status in ROLLBACK_STATUSES or has_subnets != (stack.status == "UPDATE_IN_PROGRESS")
 
 
 def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:

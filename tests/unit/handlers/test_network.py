@@ -311,7 +311,9 @@ def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
     ("situation", "is_refused"),
     [
         ({}, True),
-        ({"status": "UPDATE_ROLLBACK_COMPLETE"}, True),  # This is the outdated status of the previous update.
+        ({"status": "UPDATE_ROLLBACK_COMPLETE", "subnets": "old"}, True),  # This is from before the update.
+        ({"subnets": "old"}, False),  # This is from the update that is being rolled back.
+        ({"status": "UPDATE_COMPLETE"}, False),  # This is from before the update that is being rolled back.
         ({"status": "UPDATE_ROLLBACK_IN_PROGRESS"}, False),
         ({"status": "UPDATE_ROLLBACK_FAILED"}, False),
         ({"in_use": {"old", "new"}}, False),
@@ -328,6 +330,7 @@ def test_move_to_a_subnet_without_s3_is_refused_but_never_a_rollback_a_repair_or
     ec2.find_route_tables_without_s3.side_effect = lambda *_, public: {} if public else {"new": "rtb-1"}
     ec2.find_member_subnets.return_value = situation.get("in_use", {"old"})
     stacks.describe.return_value.status = situation.get("status", "UPDATE_IN_PROGRESS")
+    stacks.describe.return_value.parameters = {"SubnetIds": situation.get("subnets", "old, new")}
     if denied := situation.get("denied"):
         call = ec2.find_route_tables_without_s3 if denied == "routes" else stacks.describe
         call.side_effect = Refused("AccessDenied", remedy="")
