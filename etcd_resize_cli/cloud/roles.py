@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, paginate, parse_tags
 from etcd_resize.errors import Problem
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.role_prefixes import (
     LIST_PARAMETERS,
@@ -158,6 +159,18 @@ def list_role_prefixes(account: Account) -> list[str]:
     return [
         prefix for prefix in map(parse_role_prefix, names) if prefix and find_service_role(account, prefix)
     ]
+
+
+def try_list_role_prefixes(account: Account) -> list[str]:
+    """Return the prefixes of the account's service roles, or an empty list if the user may not list the roles."""
+    with denials.skip_on_error("list the service roles", warn_if_denied=False):
+        return list_role_prefixes(account)
+    return []
+
+
+def describe_served_names(prefixes: Sequence[str]) -> str:
+    """Return the reason why none of the roles with these prefixes serves a new stack."""
+    return f"the service roles serve only stacks whose names begin with {' or '.join(prefixes)}"
 
 
 def describe_role(account: Account, prefix: str = "") -> Mapping[str, Any] | None:

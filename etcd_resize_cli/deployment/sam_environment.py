@@ -5,10 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from botocore.exceptions import ClientError
-
 from etcd_resize.aws import parse_tags
-from etcd_resize_cli.cloud import denials, networks, roles, uploads
+from etcd_resize_cli.cloud import networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     REVIEW_STATUS,
@@ -32,9 +30,7 @@ class PrefixRequired(CommandError):
 
     def __init__(self, name: str, prefixes: list[str]) -> None:
         """Create the error, with a name for the stack under each of the prefixes."""
-        super().__init__(
-            f"the service roles serve only stacks whose names begin with {' or '.join(prefixes)}"
-        )
+        super().__init__(roles.describe_served_names(prefixes))
         self.stack_names = [f"{prefix.removesuffix('-')}-{name}" for prefix in prefixes]
 
 
@@ -130,11 +126,8 @@ def _choose_role(
 
 def _build_missing_role_error(account: Account, name: str) -> CommandError:
     """Return the error for a new stack that no role serves. It advises the default role only if there is no other."""
-    try:
-        if prefixes := roles.list_role_prefixes(account):
-            return PrefixRequired(name, prefixes)
-    except ClientError as error:  # Only administrators may list the roles.
-        denials.dismiss(error)
+    if prefixes := roles.try_list_role_prefixes(account):
+        return PrefixRequired(name, prefixes)
     return CommandError(
         f"no service role serves the stack {name}. To use a role with a prefix, add --config-env, and --stack with a"
         f" name that has the prefix. To create the default role, which reaches the whole account, run"

@@ -23,12 +23,14 @@ from etcd_resize_cli.cloud.roles import (
     ROLE_COMMAND,
     ROLE_NAME,
     ServiceRole,
+    describe_served_names,
     find_role_for_stack,
     find_service_role,
     get_declared_role_revision,
     get_role_prefix,
     is_generated_boundary,
     parse_role_prefix,
+    try_list_role_prefixes,
 )
 from etcd_resize_cli.cloud.stacks import (
     Stack,
@@ -72,7 +74,9 @@ def choose_service_role(
     corrections = {} if stack else _correct_parameters_of_another_role(role, requested)
     if role is None:
         return RoleChoice(
-            "", corrections, f"To create one with the permissions that it needs, run {ROLE_COMMAND}"
+            "",
+            corrections,
+            f"To create the default role, which reaches the whole account, run {ROLE_COMMAND}",
         )
     current_boundary = (stack.parameters if stack else {**requested, **corrections}).get(
         BOUNDARY_PARAMETER, ""
@@ -192,6 +196,11 @@ def choose_service_role_and_prepare_stack(
     else:
         values = {**(failed_stack.parameters if failed_stack else {}), **requested_values}
         choice = choose_service_role(role, changer.role, created_stack, values)
+        if choice.remark and not (role or created_stack) and (prefixes := try_list_role_prefixes(account)):
+            remark = (
+                f"To use one, choose another name with --stack, because {describe_served_names(prefixes)}"
+            )
+            choice = replace(choice, remark=remark)
         if role and (
             role.arn == (choice.role or current_role)
             or (created_stack and role.is_boundary_used_by_stack(created_stack))

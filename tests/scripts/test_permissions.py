@@ -26,7 +26,7 @@ SOURCE_FILES = (
 )
 ACTIONS_WITHOUT_GRANT = {
     "sts:GetCallerIdentity",  # This action needs no permission.
-    "iam:ListRoles",  # `role` needs an administrator, and `samconfig` only improves an error with it.
+    "iam:ListRoles",  # `role` needs an administrator, and other commands only improve their advice with it.
     "iam:DeleteRole",  # This is no call, but the command's own function delete_role.
     "lambda:GetPolicy",  # The command calls IAM's method of the same name.
 }

@@ -12,10 +12,10 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import format_tags
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.cloud import networks, roles
 from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import role_stacks, service_roles
+from etcd_resize_cli.deployment import role_stacks, service_roles, terraform
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
 from etcd_resize_cli.errors import CommandError
@@ -117,6 +117,27 @@ def test_other_new_stacks_get_the_default_role(
     assert prepare_deploy(monkeypatch, name, account=make_account(error_code)) == (DEFAULT_ROLE, DEFAULT)
     with pytest.raises(CommandError, match="only stacks whose names begin with orders"):
         prepare_deploy(monkeypatch, name, role=ORDERS_ROLE)
+
+
+def test_account_with_only_a_prefix_role_is_not_advised_to_create_the_default_role(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    account, console = make_account(), Mock()
+    account.get_seconds_until_credentials_expire.return_value = None
+    monkeypatch.setattr(roles, "describe_role", lambda *_: None)
+    monkeypatch.setattr(roles, "list_role_prefixes", lambda _: ["orders"])
+    for module in (service_roles, terraform):
+        monkeypatch.setattr(module, "find_stack", lambda *_: None)
+    monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
+    monkeypatch.setattr(networks, "choose_network_parameters", lambda *_: ({}, []))
+
+    service_roles.choose_service_role_and_prepare_stack(StackChanger(account, "etcd", console), {})
+    with pytest.raises(CommandError) as refusal:
+        terraform.upload_release_and_generate_terraform_config(account, "etcd", "", print)
+
+    for advice in (console.print.call_args.args[0], str(refusal.value)):
+        assert "whose names begin with orders" in advice
+        assert roles.ROLE_COMMAND not in advice
 
 
 def test_existing_stacks_keep_their_role_and_cannot_be_moved(monkeypatch: pytest.MonkeyPatch) -> None:
