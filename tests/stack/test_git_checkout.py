@@ -23,23 +23,6 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = read_command_blocks("README.md")
-TOOLS_PAGE = read_command_blocks("docs/guides/deployment-tools.md")
-INSTALL_STEP, ROLE_STEP, SAVE_STEP, CREATE_STEP, RESIZE_STEP, STATUS_STEP = PAGE[
-    "Create and resize a cluster"
-]
-RESIZE_OUTPUT, STATUS_OUTPUT, _ = read_code_samples("README.md", "text")
-(RESIZE_DIFF,) = read_code_samples("README.md", "diff")
-((*MAKE_BUILD_COMMANDS, CREATE_COMMAND),) = read_command_blocks("CONTRIBUTING.md")[
-    "Deploy with the clone's own sam"
-]
-(((BUILD_EXAMPLE_COMMAND, *_),)) = read_command_blocks("examples/README.md")["Without TLS"]
-(RESIZE_COMMANDS,), (DELETE_COMMANDS,) = TOOLS_PAGE["sam"], PAGE["Delete the cluster"]
-(CONNECT_COMMANDS,) = PAGE["Check the cluster"]
-(PREVIEW_COMMANDS,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
-(STACK_OPTIONS_COMMANDS,) = TOOLS_PAGE["Tags and other stack options"]
-REDEPLOY_COMMANDS = read_commands_inline("docs/reference/parameters.md", "sam deploy --parameter-overrides")
-CLI_RESIZE_COMMANDS = read_commands_inline("README.md", "etcd-resize resize")
 STACK_NAME = "etcd"
 """The stack name in samconfig.toml."""
 PROD_ENVIRONMENT = """
@@ -58,47 +41,56 @@ ROLLBACK_TIMEOUT_SECONDS = 30
 def test_readme_commands_work_from_a_fresh_clone_to_deletion(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    install_step, role_step, save_step, create_step, resize_step, status_step = read_command_blocks(
+        "README.md"
+    )["Create and resize a cluster"]
+    resize_output, status_output, _ = read_code_samples("README.md", "text")
+    (resize_diff,) = read_code_samples("README.md", "diff")
+    ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
+    (delete_commands,) = read_command_blocks("README.md")["Delete the cluster"]
+    (connect_commands,) = read_command_blocks("README.md")["Check the cluster"]
+    (preview_commands,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
     world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
     file = desk.folder / "samconfig.toml"
     remove_uv_from_path(desk)
-    desk.run_and_keep_environment(INSTALL_STEP, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
-    desk.run_verbatim(ROLE_STEP)
+    desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
+    desk.run_verbatim(role_step)
     assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
     desk.use_policy("deploy")  # Only `etcd-resize role` needs an administrator.
-    assert "Saved in [default.deploy.parameters]" in desk.run_verbatim(SAVE_STEP)
-    old_line, new_line = (line[1:] for line in RESIZE_DIFF.splitlines())
+    assert "Saved in [default.deploy.parameters]" in desk.run_verbatim(save_step)
+    old_line, new_line = (line[1:] for line in resize_diff.splitlines())
     assert old_line in file.read_text(encoding="utf-8").splitlines()
     desk.add_playground_parameters()
     assert_nothing_is_deployed(world, desk, "sam deploy")
 
-    assert "Successfully created/updated stack - etcd " in desk.run_verbatim(CREATE_STEP)
+    assert "Successfully created/updated stack - etcd " in desk.run_verbatim(create_step)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     desk.run_commands(["etcd-resize samconfig --save --config-env again --stack etcd"])
     assert UP_TO_DATE_MESSAGE in desk.run_commands(["sam deploy --config-env again"])
-    assert "joining: etcd-4, etcd-5\n" in desk.run_commands(PREVIEW_COMMANDS)
+    assert "joining: etcd-4, etcd-5\n" in desk.run_commands(preview_commands)
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "neither an environment for the existing stack nor a dry run changes anything"
     )
     file.write_text(file.read_text(encoding="utf-8").replace(old_line, new_line), encoding="utf-8")
-    assert_output_matches(desk.run_verbatim(RESIZE_STEP), RESIZE_OUTPUT)
-    assert_output_matches(desk.run_verbatim(STATUS_STEP), STATUS_OUTPUT)
+    assert_output_matches(desk.run_verbatim(resize_step), resize_output)
+    assert_output_matches(desk.run_verbatim(status_step), status_output)
 
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
-        desk.run_commands([BUILD_EXAMPLE_COMMAND, "sam deploy"])
+        desk.run_commands([build_example_command, "sam deploy"])
     assert "Update of resource type is not permitted" in playground.get_failure_reason(STACK_NAME)
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "the build of an example does not replace the cluster"
     )
-    desk.run_and_keep_environment(CONNECT_COMMANDS)
+    desk.run_and_keep_environment(connect_commands)
     assert_bundle_is_private(desk.config_folder)
     assert "pem" not in desk.run_commands(["git status --short"]), "nobody may commit a client's private key"
     assert desk.run_commands(["etcdctl get hello --print-value-only"]) == "world\n"
-    assert "The bucket" in desk.run_commands(DELETE_COMMANDS, answers=f"{STACK_NAME}\n")
+    assert "The bucket" in desk.run_commands(delete_commands, answers=f"{STACK_NAME}\n")
     assert world.machines == []
 
 
@@ -106,6 +98,15 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(
 def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    ((*make_build_commands, create_command),) = read_command_blocks("CONTRIBUTING.md")[
+        "Deploy with the clone's own sam"
+    ]
+    (stack_options_commands,) = read_command_blocks("docs/guides/deployment-tools.md")[
+        "Tags and other stack options"
+    ]
+    redeploy_commands = read_commands_inline(
+        "docs/reference/parameters.md", "sam deploy --parameter-overrides"
+    )
     world, origin = new_world(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
     old_config = desk.folder / "old.toml"
@@ -115,15 +116,15 @@ def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
     plain_sam, deploy_old = shlex.quote(str(find_sam())), "deploy --config-file old.toml"
     (desk.folder / ".tools").symlink_to(TOOLS_DIR)
     built = desk.run_and_keep_environment(
-        MAKE_BUILD_COMMANDS, {"make build": "make --old-file .tools/sam/stamp build"}
+        make_build_commands, {"make build": "make --old-file .tools/sam/stamp build"}
     )
     assert "--guided" not in built, "it writes the size into samconfig.toml"
-    desk.deploy([CREATE_COMMAND], {"ClusterSize=3": "ClusterSize=1"})
+    desk.deploy([create_command], {"ClusterSize=3": "ClusterSize=1"})
     before = world.fingerprint_machines()
-    desk.run_commands(REDEPLOY_COMMANDS, {"ClusterSize=3": "ClusterSize=1"})
+    desk.run_commands(redeploy_commands, {"ClusterSize=3": "ClusterSize=1"})
     assert UP_TO_DATE_MESSAGE in desk.run_commands([f"{plain_sam} {deploy_old}"])
 
-    desk.run_commands(STACK_OPTIONS_COMMANDS)
+    desk.run_commands(stack_options_commands)
     (origin.folder / "functions/etcd_resize/new.py").touch()
     origin.commit()
     desk.run_commands(["git pull --quiet"])
@@ -143,6 +144,7 @@ def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
 def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    (resize_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["sam"]
     world = new_world(playground, STACK_NAME)
     world.resize(1)
     before = world.fingerprint_machines()
@@ -150,7 +152,7 @@ def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
     (desk.folder / "run-sam-build-first").touch()  # This disables the template's own guard.
     sources = {"sam deploy": "sam deploy --template-file template.yaml", "ClusterSize=5": "ClusterSize=2"}
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
-        desk.run_commands(RESIZE_COMMANDS, sources)
+        desk.run_commands(resize_commands, sources)
     assert "without its packages" in playground.get_failure_reason(STACK_NAME)
     stack_records = [
         record
@@ -169,6 +171,7 @@ def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
 def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
+    cli_resize_commands = read_commands_inline("README.md", "etcd-resize resize")
     world = new_world(playground, STACK_NAME)
     world.resize(1, Members="green", VolumeSize="30", ClientCidr="127.0.0.0/9")
     before, first = world.playground.get_stack_parameters(world.stack), world.fingerprint_machines()
@@ -182,7 +185,7 @@ def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     assert world.list_member_names() == ["etcd-1", "etcd-2"]
     assert world.fingerprint_machines()["etcd-1"] == first["etcd-1"]
 
-    desk.deploy(CLI_RESIZE_COMMANDS, {"resize 5": "resize 1"})
+    desk.deploy(cli_resize_commands, {"resize 5": "resize 1"})
     assert (world.playground.get_stack_parameters(world.stack), world.fingerprint_machines()) == (
         before,
         first,

@@ -25,12 +25,6 @@ from tests.support.stacks.permissions import read_denials, sign_in_as_operator
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
 
-(*_, INSTALL_FROM_CLONE_COMMAND), *_ = read_command_blocks("README.md")["Create and resize a cluster"]
-((ROLE_COMMAND, DEPLOY_COMMAND),) = read_command_blocks("docs/guides/deployment-tools.md")["Without sam"]
-(INSTALL_WHEEL_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "pip install")
-(VERSION_COMMAND,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
-(RESIZE_COMMAND,) = read_commands_inline("README.md", "etcd-resize resize")
-
 
 class UserComputer:
     """A user's computer, with a new Python environment and none of the project's files."""
@@ -79,14 +73,17 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> UserComputer:
     """Return a computer on which the release is installed as the manual describes."""
+    (install_wheel_command,) = read_commands_inline("docs/guides/deployment-tools.md", "pip install")
     user_computer = UserComputer(tmp_path_factory.mktemp("computer"))
-    user_computer.run(f"cd {shlex.quote(str(published))}; {INSTALL_WHEEL_COMMAND}")
+    user_computer.run(f"cd {shlex.quote(str(published))}; {install_wheel_command}")
     return user_computer
 
 
 def test_repository_and_release_install_the_same_files(
     published: Path, computer: UserComputer, tmp_path: Path
 ) -> None:
+    ((*_, install_from_clone_command), *_) = read_command_blocks("README.md")["Create and resize a cluster"]
+    (version_command,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
     subprocess.run(["sha256sum", "--quiet", "--check", "SHA256SUMS"], cwd=published, check=True)
     checksums = computer.hash_installed_files()
     bundled_files = {
@@ -99,9 +96,9 @@ def test_repository_and_release_install_the_same_files(
     }
     computer.run("etcd-resize user-data")  # This runs the functions' code without their packages.
     other, origin = UserComputer(tmp_path / "other"), OriginRepository(tmp_path / "origin")
-    other.run(f"git clone {shlex.quote(str(origin.folder))} clone; cd clone; {INSTALL_FROM_CLONE_COMMAND}")
+    other.run(f"git clone {shlex.quote(str(origin.folder))} clone; cd clone; {install_from_clone_command}")
     assert (
-        other.run(VERSION_COMMAND)
+        other.run(version_command)
         == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
     )
     assert other.hash_installed_files() == checksums
@@ -116,8 +113,11 @@ def test_the_installed_command_prints_the_manual_without_aws(computer: UserCompu
 def test_the_installed_command_creates_a_cluster_and_changes_its_size(
     computer: UserComputer, tmp_path: Path
 ) -> None:
+    ((role_command, deploy_command),) = read_command_blocks("docs/guides/deployment-tools.md")["Without sam"]
+    (version_command,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
+    (resize_command,) = read_commands_inline("README.md", "etcd-resize resize")
     assert (
-        computer.run(VERSION_COMMAND)
+        computer.run(version_command)
         == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
     )
     with Playground(
@@ -128,14 +128,14 @@ def test_the_installed_command_creates_a_cluster_and_changes_its_size(
             **world.timeout_parameters,
             "EtcdVersion": playground.get_required_parameters()["EtcdVersion"],
         }
-        computer.run(ROLE_COMMAND, playground.aws_variables)
+        computer.run(role_command, playground.aws_variables)
         deployer = playground.aws_variables | sign_in_as_operator(playground, "deploy")
         computer.run(
-            " ".join([DEPLOY_COMMAND, *(f"{name}={value}" for name, value in parameters.items())]),
+            " ".join([deploy_command, *(f"{name}={value}" for name, value in parameters.items())]),
             deployer,
         )
         assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
         assert (playground.describe_stack("etcd") or {})["RoleARN"].endswith(":role/etcd-resize")
-        computer.run(RESIZE_COMMAND, deployer)
+        computer.run(resize_command, deployer)
         assert read_denials(playground, "etcd-deploy") == []
         assert world.list_member_names() == [f"etcd-{number}" for number in range(1, 6)]

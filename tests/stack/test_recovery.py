@@ -30,13 +30,12 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 WRITES_BEFORE_OUTAGE, MAX_LOST_WRITES = 500, 20
 """The number of writes before the outage, and how many of them may be lost: those of the last milliseconds."""
-(REPAIR_COMMANDS,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
-(RESTORE_COMMANDS,) = read_command_blocks("docs/incidents/restore.md")["Go back to a snapshot"]
 
 
 def test_repair_recovers_a_lost_quorum_with_its_data(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (repair_commands,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
     world = new_world(playground, "majority")
     world.resize(3)
     survivor = world.get_machine(2)
@@ -52,7 +51,7 @@ def test_repair_recovers_a_lost_quorum_with_its_data(
         printed = (
             DocShell(world, tmp_path)
             .use_policy("on-call")
-            .run_commands(REPAIR_COMMANDS, answers="majority\n")
+            .run_commands(repair_commands, answers="majority\n")
         )
         assert {*stream.stop_and_find_lost_writes()} <= {*acknowledged[-MAX_LOST_WRITES:]}
     assert "the newest data:\n  the member majority-2, revision" in printed
@@ -66,6 +65,7 @@ def test_repair_recovers_a_lost_quorum_with_its_data(
 def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (restore_commands,) = read_command_blocks("docs/incidents/restore.md")["Go back to a snapshot"]
     world = new_world(playground, "back")
     world.resize(3)
     instances = {machine.instance for machine in world.machines}
@@ -75,10 +75,10 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     put_key(world, b"keen")
     substitutions = {"s3://<bucket>/etcd/snapshots/<name>.db": snapshot}
     assert "a restore keeps its parameters" in desk.run_commands(
-        [f"! {RESTORE_COMMANDS[0]} ClusterSize=1"], substitutions
+        [f"! {restore_commands[0]} ClusterSize=1"], substitutions
     )
     leader = world.wait_for_healthy_voters(3).leader
-    desk.run_commands(RESTORE_COMMANDS, substitutions, answers="back\n")
+    desk.run_commands(restore_commands, substitutions, answers="back\n")
     (bootstrap_member,) = list_members_that_used_staged_data(world)
     assert leader
     assert bootstrap_member != leader.name
@@ -90,7 +90,7 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     assert "required revision has been compacted" in watched
     last = desk.run_commands(["etcd-resize snapshot --list"]).splitlines()[-1].split()[-1]
     assert "/last-" in last
-    desk.run_commands([f"{RESTORE_COMMANDS[0]} --yes"], {"s3://<bucket>/etcd/snapshots/<name>.db": last})
+    desk.run_commands([f"{restore_commands[0]} --yes"], {"s3://<bucket>/etcd/snapshots/<name>.db": last})
     assert read_test_keys(world) == {b"kept", b"keen"}
     assert {machine.instance for machine in world.machines} == instances
     world.resize(1)
@@ -101,6 +101,7 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """Meanwhile, CloudFormation gives outdated answers and omits the outputs, which must mislead no command."""
+    (repair_commands,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
     world = new_world(playground, "lone")
     world.resize(1)
     put_key(world, b"kept")
@@ -108,7 +109,7 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
     with world.inject_fault("eventual-consistency", "10"):
         desk.run_commands(["etcd-resize snapshot"])
         terminate_members(world, [1])
-        printed = desk.run_commands(REPAIR_COMMANDS, answers="lone\n")
+        printed = desk.run_commands(repair_commands, answers="lone\n")
         assert "No member has its data any more" in printed
         assert read_test_keys(world) == {b"kept"}
         desk.run_commands(["etcd-resize resize 3"])
