@@ -24,7 +24,7 @@ from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
-OLD_VERSION, NEW_VERSION = SUPPORTED_ETCD_VERSIONS[:2]
+VERSION_WITH_V2_API, VERSION_WITHOUT_V2_API = SUPPORTED_ETCD_VERSIONS[:2]
 V2_SERVED_MESSAGE = "etcd 3.6 has no v2 API, which is served by legacy-1"
 
 
@@ -55,12 +55,15 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
     playground_containers: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     _, upgrade_commands = read_command_blocks("docs/guides/upgrading-etcd.md")["The v2 API"]
-    require_etcd(OLD_VERSION)
+    require_etcd(VERSION_WITH_V2_API)
     playground = playground_containers
-    world, new = new_world(playground, "legacy"), playground.format_etcd_version_parameter(NEW_VERSION)
+    world, new = (
+        new_world(playground, "legacy"),
+        playground.format_etcd_version_parameter(VERSION_WITHOUT_V2_API),
+    )
     world.resize(
         1,
-        EtcdVersion=playground.format_etcd_version_parameter(OLD_VERSION),
+        EtcdVersion=playground.format_etcd_version_parameter(VERSION_WITH_V2_API),
         BaseUserData=encode_user_document("ETCD_ENABLE_V2=true"),
     )
     write_v2_key(world, tmp_path / "bundle")
@@ -90,6 +93,6 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
     (desk.folder / "user-data.yaml").write_text(build_user_document(SKIP_CHECK_SETTING))
     with world.write_in_background_and_verify():
         desk.deploy(upgrade_commands, {upgrade_commands[-1].split()[-1]: new})
-        assert playground.get_outputs("legacy")["EtcdVersion"] == NEW_VERSION
+        assert playground.get_outputs("legacy")["EtcdVersion"] == VERSION_WITHOUT_V2_API
         desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
     assert "v2" not in playground.get_outputs("legacy")["Warnings"]

@@ -13,7 +13,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.errors import CommandError
 
 
-class FakeEc2:
+class FakeInstancePowerClient:
     """A fake EC2 client with one protected instance.
 
     ``refuses`` maps an operation to the error codes with which its first calls fail.
@@ -25,7 +25,7 @@ class FakeEc2:
         self.user_data = b"old"
         self._pending_errors = refuses
 
-    def client(self, _: str) -> FakeEc2:
+    def client(self, _: str) -> FakeInstancePowerClient:
         return self
 
     def _raise_pending_error(self, operation: str) -> None:
@@ -58,7 +58,7 @@ class FakeEc2:
         self._raise_pending_error("start")
         self.state = "running"
 
-    def get_waiter(self, _: str) -> FakeEc2:
+    def get_waiter(self, _: str) -> FakeInstancePowerClient:
         return self
 
     def wait(self, **_: object) -> None:
@@ -71,28 +71,28 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_restart_replaces_user_data_and_restores_protection() -> None:
-    ec2 = FakeEc2(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
+    ec2 = FakeInstancePowerClient(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
     instance_power.stop_and_start_instance(cast("Account", ec2), "i-1", b"new")
     assert (ec2.state, ec2.protected, ec2.user_data) == ("running", True, b"new")
 
 
 @pytest.mark.parametrize("refuses", [{"stop": ["Unauthorized"]}, {"wait": ["Unauthorized"]}])
 def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str, list[str]]) -> None:
-    ec2 = FakeEc2(**refuses)
+    ec2 = FakeInstancePowerClient(**refuses)
     with pytest.raises(ClientError):
         instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", True)
 
 
 def test_restart_restores_the_protection_that_an_interrupted_restart_left_off() -> None:
-    ec2 = FakeEc2()
+    ec2 = FakeInstancePowerClient()
     ec2.protected, ec2.state = False, "stopped"
     instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", True)
 
 
 def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected() -> None:
-    ec2 = FakeEc2()
+    ec2 = FakeInstancePowerClient()
     ec2.protected = ec2.has_termination_protection = False
     instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", False)
@@ -104,7 +104,7 @@ def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
     def time_out(**_: object) -> None:
         raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
 
-    ec2 = FakeEc2()
+    ec2 = FakeInstancePowerClient()
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setattr(ec2, "wait", time_out)
     with pytest.raises(CommandError, match="availability zone may have failed"):
@@ -124,7 +124,7 @@ def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
 def test_a_restart_that_ec2_cannot_perform_points_to_status_and_leaves_it_the_evidence(
     operation: str, code: str, action: str, state: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    ec2 = FakeEc2(**{operation: [code]})
+    ec2 = FakeInstancePowerClient(**{operation: [code]})
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     with pytest.raises(CommandError, match=rf"\({code}\).*run etcd-resize status"):
         instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")

@@ -44,7 +44,7 @@ FILTER_FIELDS = {
 """The field that each filter compares (https://docs.aws.amazon.com/AWSEC2/latest/APIReference/)."""
 
 
-class FakeAccount:
+class FakeDefaultVpcAccount:
     """A fake of a new account: a default VPC with a public subnet in each zone, and no endpoint."""
 
     region = "us-east-1"
@@ -62,7 +62,7 @@ class FakeAccount:
         self.dns = {"EnableDnsSupport": True, "EnableDnsHostnames": True}
         self.errors_by_operation: dict[str, str] = {}
 
-    def client(self, _: str) -> FakeAccount:
+    def client(self, _: str) -> FakeDefaultVpcAccount:
         """Return this object as the client for every service."""
         return self
 
@@ -161,17 +161,17 @@ def build_stack(name: str = "etcd", status: str = "UPDATE_COMPLETE", **parameter
 
 
 @pytest.fixture
-def account(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> FakeAccount:
-    fake = FakeAccount(capsys)
+def account(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> FakeDefaultVpcAccount:
+    fake = FakeDefaultVpcAccount(capsys)
     monkeypatch.setattr("etcd_resize_cli.cloud.account.Account", lambda *_: fake)
     return fake
 
 
-def test_default_vpc_of_new_account_is_usable(account: FakeAccount) -> None:
+def test_default_vpc_of_new_account_is_usable(account: FakeDefaultVpcAccount) -> None:
     assert account.run_vpc_command() == (DEFAULT_VPC_PARAMETERS, NO_ROLE_NOTE)
 
 
-def test_existing_stack_keeps_its_network_parameters(account: FakeAccount) -> None:
+def test_existing_stack_keeps_its_network_parameters(account: FakeDefaultVpcAccount) -> None:
     parameters = {"ClientCidr": "", "SubnetIds": "subnet-x,subnet-a", "ClusterSize": "5", "VpcId": "vpc-mine"}
     account.stacks = [build_stack(**parameters, RouteTableIds="rtb-1")]
     printed, note = account.run_vpc_command()
@@ -193,12 +193,12 @@ def test_existing_stack_keeps_its_network_parameters(account: FakeAccount) -> No
 @pytest.mark.parametrize(
     "other", [build_stack(status="REVIEW_IN_PROGRESS"), build_stack(Range="10.0.0.0/20")]
 )
-def test_stack_without_a_vpc_is_ignored(account: FakeAccount, other: dict[str, Any]) -> None:
+def test_stack_without_a_vpc_is_ignored(account: FakeDefaultVpcAccount, other: dict[str, Any]) -> None:
     account.stacks = [other]
     assert account.run_vpc_command()[0] == DEFAULT_VPC_PARAMETERS
 
 
-def test_only_route_tables_without_an_endpoint_get_one(account: FakeAccount) -> None:
+def test_only_route_tables_without_an_endpoint_get_one(account: FakeDefaultVpcAccount) -> None:
     account.tables.append(build_route_table("rtb-own", ["subnet-az2", "subnet-az4"], NAT_ROUTE))
     assert "RouteTableIds=rtb-main,rtb-own " in account.run_vpc_command()[0]
     account.endpoints = [
@@ -211,7 +211,7 @@ def test_only_route_tables_without_an_endpoint_get_one(account: FakeAccount) -> 
     assert "RouteTableIds" not in account.run_vpc_command()[0]
 
 
-def test_second_stack_names_the_route_tables_of_a_shared_endpoint(account: FakeAccount) -> None:
+def test_second_stack_names_the_route_tables_of_a_shared_endpoint(account: FakeDefaultVpcAccount) -> None:
     """Otherwise, the endpoint could be deleted with the first stack."""
     account.endpoints = [
         build_vpc_endpoint("rtb-main") | {"Tags": [{"Key": ROUTE_TABLES_TAG, "Value": "rtb-main"}]}
@@ -219,7 +219,7 @@ def test_second_stack_names_the_route_tables_of_a_shared_endpoint(account: FakeA
     assert account.run_vpc_command()[0] == DEFAULT_VPC_PARAMETERS
 
 
-def test_private_subnets_are_preferred(account: FakeAccount) -> None:
+def test_private_subnets_are_preferred(account: FakeDefaultVpcAccount) -> None:
     account.vpc |= {"VpcId": "vpc-default", "IsDefault": False}
     account.subnets += [build_subnet("subnet-private", "use1-az2"), build_subnet("subnet-zz", "use1-az1")]
     account.tables.append(build_route_table("rtb-private", ["subnet-private"], NAT_ROUTE))
@@ -227,7 +227,7 @@ def test_private_subnets_are_preferred(account: FakeAccount) -> None:
     assert "SubnetIds=subnet-az1,subnet-private,subnet-az4 RouteTableIds=rtb-main,rtb-private" in printed
 
 
-def test_subnets_where_no_member_can_run_are_left_out(account: FakeAccount) -> None:
+def test_subnets_where_no_member_can_run_are_left_out(account: FakeDefaultVpcAccount) -> None:
     account.offered = {
         "t4g.small": ["use1-az2", "use1-az4", "use1-az5", "use1-lax1-az1"],
         "m7g.large": ["use1-az1"],
@@ -247,7 +247,7 @@ def test_subnets_where_no_member_can_run_are_left_out(account: FakeAccount) -> N
     assert "not in three zones" in errors
 
 
-def test_unmet_network_requirements_are_reported_with_remedy(account: FakeAccount) -> None:
+def test_unmet_network_requirements_are_reported_with_remedy(account: FakeDefaultVpcAccount) -> None:
     assert "us-east-1 has no x1.large: choose another InstanceType" in account.run_failing_vpc_command(
         "--instance-type", "x1.large"
     )
@@ -269,7 +269,7 @@ def test_unmet_network_requirements_are_reported_with_remedy(account: FakeAccoun
     assert "there is no vpc-other in us-east-1" in account.run_failing_vpc_command("vpc-other")
 
 
-def test_shared_vpc_omits_endpoint_and_domain_and_names_the_owner(account: FakeAccount) -> None:
+def test_shared_vpc_omits_endpoint_and_domain_and_names_the_owner(account: FakeDefaultVpcAccount) -> None:
     account.vpc["OwnerId"] = "456"
     account.errors_by_operation = {
         "describe_vpc_attribute": "not yours",
@@ -282,7 +282,7 @@ def test_shared_vpc_omits_endpoint_and_domain_and_names_the_owner(account: FakeA
 
 
 @pytest.mark.parametrize("operation", ["describe_stacks", "describe_vpcs", "describe_subnets"])
-def test_aws_error_is_printed(account: FakeAccount, operation: str) -> None:
+def test_aws_error_is_printed(account: FakeDefaultVpcAccount, operation: str) -> None:
     refusal = "The security token included in the request is expired"
     account.errors_by_operation = {operation: refusal}
     assert account.run_failing_vpc_command() == f"{refusal}\n"

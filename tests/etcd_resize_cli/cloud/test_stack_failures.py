@@ -31,7 +31,7 @@ WRAPPED_ERROR_MESSAGE = (
 )
 
 
-class FakeCloudFormation:
+class FakeStackEventsClient:
     """A fake CloudFormation client that serves stack events.
 
     Each stack's events are given oldest first, as tuples of minute, physical ID, resource type, status and reason.
@@ -43,7 +43,7 @@ class FakeCloudFormation:
             for name, history in stacks.items()
         }
 
-    def get_paginator(self, _: str) -> FakeCloudFormation:
+    def get_paginator(self, _: str) -> FakeStackEventsClient:
         return self
 
     def paginate(self, *, StackName: str) -> Iterator[dict[str, Any]]:  # noqa: N803 - as boto3 has it
@@ -69,7 +69,7 @@ def build_event(
     }
 
 
-def get_failure_messages(cloud: FakeCloudFormation) -> list[str]:
+def get_failure_messages(cloud: FakeStackEventsClient) -> list[str]:
     return [failure.message for failure in find_last_failures(cloud, ROOT_STACK_ID)]
 
 
@@ -111,22 +111,22 @@ SUCCESSFUL_UPDATE_EVENTS = [
 
 def test_only_the_last_failure_is_reported_even_after_a_success() -> None:
     assert get_failure_messages(
-        FakeCloudFormation(root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS], child=CHILD_STACK_EVENTS)
+        FakeStackEventsClient(root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS], child=CHILD_STACK_EVENTS)
     ) == [ERROR_MESSAGE]
     assert get_failure_messages(
-        FakeCloudFormation(
+        FakeStackEventsClient(
             root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS, *SUCCESSFUL_UPDATE_EVENTS],
             child=CHILD_STACK_EVENTS,
         )
     ) == [ERROR_MESSAGE]
-    assert get_failure_messages(FakeCloudFormation(root=SUCCESSFUL_UPDATE_EVENTS)) == []
+    assert get_failure_messages(FakeStackEventsClient(root=SUCCESSFUL_UPDATE_EVENTS)) == []
 
 
 def test_a_cancelled_update_is_not_explained_with_an_older_failure() -> None:
     cancelled = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     cancelled += [(21, "Cluster", "Custom::EtcdCluster", "UPDATE_FAILED", "Resource update cancelled")]
     cancelled += [(22, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
-    assert get_failure_messages(FakeCloudFormation(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
+    assert get_failure_messages(FakeStackEventsClient(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
         UPDATE_CANCELLED_MESSAGE
     ]
 
@@ -137,7 +137,7 @@ def test_cancelled_update_is_explained_with_its_last_diagnosis_if_the_log_is_rea
     events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     events += [(25, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
     events += [(30, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
-    client = FakeCloudFormation(root=events)
+    client = FakeStackEventsClient(root=events)
     failures, account = find_last_failures(client, ROOT_STACK_ID), Mock(client=lambda _: client)
     started_at = failures[0].at.timestamp() - 300
     log = [
@@ -156,7 +156,7 @@ def test_refused_template_is_not_reported_as_a_cancelled_update() -> None:
     for reason, expected in ((refusal, refusal), ("User Initiated", UPDATE_CANCELLED_MESSAGE)):
         events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
         events += [(21, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", reason)]
-        assert get_failure_messages(FakeCloudFormation(root=events)) == [expected]
+        assert get_failure_messages(FakeStackEventsClient(root=events)) == [expected]
 
 
 def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
@@ -165,7 +165,7 @@ def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
         (FAILED_UPDATE_EVENTS, False),
         (SUCCESSFUL_UPDATE_EVENTS, False),
     ):
-        cloud = FakeCloudFormation(root=history, child=CHILD_STACK_EVENTS)
+        cloud = FakeStackEventsClient(root=history, child=CHILD_STACK_EVENTS)
         assert (
             has_operation_after_failures(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID))
             == resolved
@@ -174,7 +174,7 @@ def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
 
 def test_failure_report_includes_advice_for_known_aws_errors() -> None:
     failed = find_last_failures(
-        FakeCloudFormation(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
+        FakeStackEventsClient(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
     )
     assert format_failures(failed).splitlines()[1:] == [ERROR_MESSAGE]
     without_function = [replace(failed[0], message="Function not found")]

@@ -13,7 +13,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.uploads import NESTED_TEMPLATE_NAMES, upload_release
 
 
-class FakeS3Account:
+class FakeUploadAccount:
     """A fake account whose S3 accepts every request. ``stored`` holds the objects by key."""
 
     account_id = "123456789012"
@@ -42,6 +42,6 @@ class FakeS3Account:
 def test_template_url_uses_the_s3_host_of_the_partition(tmp_path: Path, region: str, host: str) -> None:
     for name in (*NESTED_TEMPLATE_NAMES, "template.yaml"):
         (tmp_path / name).write_text("", encoding="utf-8")
-    account = FakeS3Account(region)
+    account = FakeUploadAccount(region)
     url = upload_release(cast("Account", account), tmp_path, lambda _: None)
     assert url.startswith(f"https://{host}/etcd-resize-123456789012-{region}/")

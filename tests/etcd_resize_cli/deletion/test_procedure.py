@@ -29,7 +29,13 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion import last_snapshot, procedure, unsaved_data
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import delete as delete_command
-from tests.support.fakes.deletable_account import HEALTHY_REPORT, NAMES, STATE, DeletableAccount, FakeInstance
+from tests.support.fakes.deletable_account import (
+    HEALTHY_REPORT,
+    NAMES,
+    STATE,
+    DeletableAccount,
+    FakeEc2Instance,
+)
 
 OWN_RECORDS = build_dns_records(NAMES, tls=True)
 
@@ -164,7 +170,7 @@ def assert_nothing_is_deleted(account: DeletableAccount, *options: str) -> str:
 @pytest.mark.parametrize("is_protected", [True, False])
 def test_last_snapshot_of_this_run_allows_terminating_a_stranded_member(*, is_protected: bool) -> None:
     account = DeletableAccount(
-        instances={"i-1": FakeInstance(is_protected=is_protected)}, records=[*OWN_RECORDS]
+        instances={"i-1": FakeEc2Instance(is_protected=is_protected)}, records=[*OWN_RECORDS]
     )
     account.handle_delete = account.accept_deletion
     account.run_delete()
@@ -184,7 +190,7 @@ def test_attempt_without_an_accepted_last_snapshot_terminates_nothing(
 ) -> None:
     """The Name tag is edited, because users may do that, and the records must stay all the same."""
     account = DeletableAccount(records=[*OWN_RECORDS])
-    account.instances["i-1"] = FakeInstance(name="renamed", is_protected=is_protected)
+    account.instances["i-1"] = FakeEc2Instance(name="renamed", is_protected=is_protected)
     account.store_last_snapshot()  # An earlier restore has taken this one.
 
     def handle_delete() -> None:
@@ -251,7 +257,7 @@ def test_failed_deletion_of_a_failed_creation_needs_no_snapshot() -> None:
 def stop_member(
     account: DeletableAccount, seconds_before_snapshot: float = 3600, state: str = "stopped"
 ) -> None:
-    account.instances["i-1"] = FakeInstance(state=state, stopped_at=account.now - seconds_before_snapshot)
+    account.instances["i-1"] = FakeEc2Instance(state=state, stopped_at=account.now - seconds_before_snapshot)
 
 
 def change_state(account: DeletableAccount, **changes: Any) -> None:
@@ -430,7 +436,7 @@ def test_steps_save_the_data_of_a_member_without_any_function() -> None:
     """tests/stack/test_failed_deletion.py runs such steps. The running instance has left the cluster."""
     account = fail_first_deletion(takes_snapshot=False)
     stop_member(account)
-    account.instances["i-0"] = FakeInstance("10.0.0.9")
+    account.instances["i-0"] = FakeEc2Instance("10.0.0.9")
     lines = assert_nothing_is_deleted(account, "--stack", "etcd", "--region", "eu-west-1").splitlines()
     commands = [re.sub(r"last-\w+-", "", line.strip()) for line in lines if line.startswith(" ")]
     assert commands == [
@@ -473,7 +479,7 @@ def test_records_of_another_cluster_stay(
     }[difference]
     account = DeletableAccount(status="DELETE_FAILED", state=STATE if has_state else None, instances={})
     if difference == "instance":  # Another stack has created a member with our name at our former address.
-        account.instances["i-2"] = FakeInstance(stack_id="arn:stack/other-Member1-ABCDEF/1")
+        account.instances["i-2"] = FakeEc2Instance(stack_id="arn:stack/other-Member1-ABCDEF/1")
     foreign_records = build_dns_records(other, tls=True)
     account.records = [*foreign_records, *(OWN_RECORDS if difference in {"name", "domain"} else ())]
     account.run_delete("--without-snapshot")

@@ -44,7 +44,7 @@ STACK_OPTIONS = {"RoleARN": "arn:role", "Tags": [{"Key": "team", "Value": "data"
 DECLARED_PARAMETERS = [*FAILED_STACK_PARAMETERS, "EtcdUser"]
 
 
-class FakeCloudFormation:
+class FakeChangeSetClient:
     """A fake account and CloudFormation client with one stack, which is deleted and created immediately."""
 
     exceptions = None
@@ -57,7 +57,7 @@ class FakeCloudFormation:
         )
         self.change_set_request: dict[str, Any] = {}
 
-    def client(self, _: str) -> FakeCloudFormation:
+    def client(self, _: str) -> FakeChangeSetClient:
         return self
 
     def download_fileobj(self, *_: object) -> None:
@@ -120,7 +120,7 @@ def upload() -> str:
     return "https://template"
 
 
-def deploy_new_stack(cloud: FakeCloudFormation, **parameters: str) -> dict[str, str]:
+def deploy_new_stack(cloud: FakeChangeSetClient, **parameters: str) -> dict[str, str]:
     """Deploy with the given parameters, and return all parameters of the stack that is created."""
     StackChanger(cast("Account", cloud), "etcd", Console(quiet=True)).deploy(
         upload, parameters, DECLARED_PARAMETERS
@@ -143,7 +143,7 @@ def _without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("status", ["ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_COMPLETE"])
 def test_deploy_after_failed_restore_reuses_all_parameters(status: str) -> None:
     """This also holds if the command was interrupted after it had deleted the failed stack."""
-    cloud = FakeCloudFormation(status)
+    cloud = FakeChangeSetClient(status)
     assert deploy_new_stack(cloud, EtcdUser="resizer", ClusterSize="3") == {
         **FAILED_STACK_PARAMETERS,
         "ClusterSize": "3",
@@ -153,7 +153,7 @@ def test_deploy_after_failed_restore_reuses_all_parameters(status: str) -> None:
 
 
 def test_deploy_into_another_vpc_drops_previous_network_parameters() -> None:
-    parameters = deploy_new_stack(FakeCloudFormation(), VpcId="vpc-2", SubnetIds="subnet-3")
+    parameters = deploy_new_stack(FakeChangeSetClient(), VpcId="vpc-2", SubnetIds="subnet-3")
     assert parameters == {
         **{name: FAILED_STACK_PARAMETERS[name] for name in ("ClusterSize", "RestoreFrom", "BaseUserData")},
         "VpcId": "vpc-2",
@@ -163,7 +163,7 @@ def test_deploy_into_another_vpc_drops_previous_network_parameters() -> None:
 
 @pytest.mark.parametrize(("public", "notes"), [("", 1), ("on", 0), ("off", 0)])
 def test_deploy_with_user_data_warns_that_members_have_no_public_address(public: str, notes: int) -> None:
-    console, cloud = Console(file=io.StringIO(), width=500), FakeCloudFormation("DELETE_COMPLETE")
+    console, cloud = Console(file=io.StringIO(), width=500), FakeChangeSetClient("DELETE_COMPLETE")
     cloud.events.insert(1, cloud._build_event("CREATE_COMPLETE"))
     parameters = {"VpcId": "vpc-1", "BaseUserData": "I2Nsb3VkLWNvbmZpZwo=", "PublicAddresses": public}
     StackChanger(cast("Account", cloud), "etcd", console).deploy(upload, parameters, DECLARED_PARAMETERS)
@@ -177,7 +177,7 @@ def test_termination_protection_is_set_even_if_nothing_else_changes(
     def raise_no_changes(**_: object) -> None:
         raise WaiterError("", "", {"StatusReason": "The submitted information didn't contain changes."})
 
-    cloud, calls = FakeCloudFormation("UPDATE_COMPLETE"), []
+    cloud, calls = FakeChangeSetClient("UPDATE_COMPLETE"), []
     monkeypatch.setattr(cloud, "get_waiter", lambda _: SimpleNamespace(wait=raise_no_changes))
     monkeypatch.setattr(cloud, "delete_change_set", lambda **_: None, raising=False)
     monkeypatch.setattr(
@@ -197,7 +197,7 @@ def test_termination_protection_is_set_even_if_nothing_else_changes(
 def test_preview_shows_the_changes_that_a_change_set_does_not_list(
     monkeypatch: pytest.MonkeyPatch, *, has_changes: bool
 ) -> None:
-    cloud, output = FakeCloudFormation("UPDATE_COMPLETE"), io.StringIO()
+    cloud, output = FakeChangeSetClient("UPDATE_COMPLETE"), io.StringIO()
     error = None if has_changes else WaiterError("", "", {"StatusReason": "No updates are to be performed."})
     monkeypatch.setattr(cloud, "get_waiter", lambda _: Mock(wait=Mock(side_effect=error)))
     monkeypatch.setattr(cloud, "get_paginator", lambda _: Mock(paginate=lambda **_: [{"Changes": []}]))
@@ -222,7 +222,7 @@ def test_preview_shows_the_changes_that_a_change_set_does_not_list(
     assert "their layers: 0.3.0 → " in release
 
 
-class CloudFormationWithFailedValidation(FakeCloudFormation):
+class CloudFormationWithFailedValidation(FakeChangeSetClient):
     """A CloudFormation whose change set fails an early validation. Only DescribeEvents has the reason."""
 
     def __init__(self, *, may_describe_events: bool) -> None:
@@ -269,7 +269,7 @@ def test_reason_of_an_early_validation_is_read_before_the_change_set_is_deleted(
 def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
     others: list[dict[str, str]], status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cloud = FakeCloudFormation("REVIEW_IN_PROGRESS")
+    cloud = FakeChangeSetClient("REVIEW_IN_PROGRESS")
     monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.find_deleted_failed_stack", lambda *_: None)
     monkeypatch.setattr(
         cloud, "get_paginator", lambda _: SimpleNamespace(paginate=lambda **_: [{"Changes": []}])
@@ -288,7 +288,7 @@ def test_a_new_stack_is_announced_before_the_upload(status: str, *, is_new: bool
     def interrupt() -> str:
         raise KeyboardInterrupt
 
-    printed, cloud = io.StringIO(), FakeCloudFormation(status)
+    printed, cloud = io.StringIO(), FakeChangeSetClient(status)
     with pytest.raises(KeyboardInterrupt):
         StackChanger(cast("Account", cloud), "etcd", Console(file=printed, width=500)).deploy(
             interrupt, {}, DECLARED_PARAMETERS
@@ -299,14 +299,14 @@ def test_a_new_stack_is_announced_before_the_upload(status: str, *, is_new: bool
 
 
 def test_new_stack_inherits_no_parameters_from_successfully_created_predecessor() -> None:
-    cloud = FakeCloudFormation("DELETE_COMPLETE")
+    cloud = FakeChangeSetClient("DELETE_COMPLETE")
     cloud.events.insert(1, cloud._build_event("CREATE_COMPLETE"))
     assert deploy_new_stack(cloud, VpcId="vpc-1") == {"VpcId": "vpc-1"}
 
 
 @pytest.mark.parametrize("status", ["CREATE_FAILED", "DELETE_FAILED"])
 def test_a_stack_that_may_have_data_is_not_deleted_by_a_deploy(status: str) -> None:
-    cloud = FakeCloudFormation(status)
+    cloud = FakeChangeSetClient(status)
     with pytest.raises(
         CommandError, match=f"is in {status}, and can only be deleted: run etcd-resize delete"
     ):
@@ -318,7 +318,7 @@ def test_a_stack_that_may_have_data_is_not_deleted_by_a_deploy(status: str) -> N
 def test_restore_accepts_parameters_only_for_a_new_stack(
     status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cloud, deployed = FakeCloudFormation(status), []
+    cloud, deployed = FakeChangeSetClient(status), []
     monkeypatch.setattr(restore_command, "upload_and_deploy", lambda _, words: deployed.append(words))
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", "ClusterSize=3"])
     if status == "UPDATE_COMPLETE":
@@ -343,7 +343,7 @@ def test_restore_reports_completion_except_in_dry_run(
         ),
     )
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
-    restore_command.run(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
+    restore_command.run(cast("Account", FakeChangeSetClient("UPDATE_COMPLETE")), "etcd", arguments)
     assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)
 
 
@@ -351,7 +351,7 @@ def test_restore_reports_completion_except_in_dry_run(
 def test_cluster_changes_are_refused_after_failed_creation(typed: str) -> None:
     arguments = build_parser().parse_args(typed.split())
     with pytest.raises(CommandError, match="the first deploy of etcd failed: etcd-resize why says why"):
-        load_subcommand(arguments.command).run(cast("Account", FakeCloudFormation()), "etcd", arguments)
+        load_subcommand(arguments.command).run(cast("Account", FakeChangeSetClient()), "etcd", arguments)
 
 
 @pytest.mark.parametrize(("version", "step_count"), [("3.7.4", 2), ("3.6.17", 1)])
@@ -375,7 +375,7 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     assert updates == [({"EtcdVersion": "3.6.17", "Members": "green"}, plan)]
 
 
-class FakeCloudFormationWithNewStack(FakeCloudFormation):
+class FakeCloudFormationWithNewStack(FakeChangeSetClient):
     """A fake whose stack has no parameters until its first change set is executed."""
 
     def describe_stacks(self, **request: object) -> dict[str, Any]:
@@ -412,7 +412,7 @@ def test_concurrent_deployment_is_reported(
     def execute(**_: object) -> None:
         raise ClientError({"Error": {"Code": "ChangeSetNotFound"}}, "ExecuteChangeSet")
 
-    cloud = FakeCloudFormation("DELETE_COMPLETE")
+    cloud = FakeChangeSetClient("DELETE_COMPLETE")
     monkeypatch.setattr(cloud, "execute_change_set", execute)
     with pytest.raises(CommandError, match="nothing was changed, because another change of etcd has begun"):
         deploy_new_stack(cloud, VpcId="vpc-1")
@@ -451,7 +451,7 @@ def test_risky_action_is_announced_once_and_before_any_change(
         monkeypatch.setattr(target, name, fake)
     monkeypatch.setattr(subcommand, "get_cluster_stack", lambda *_: stack, raising=False)
     monkeypatch.setattr(subcommand, "check_no_data_is_discarded", lambda *_: None, raising=False)
-    subcommand.run(cast("Account", FakeCloudFormation("DELETE_COMPLETE")), "etcd", arguments)
+    subcommand.run(cast("Account", FakeChangeSetClient("DELETE_COMPLETE")), "etcd", arguments)
     assert calls[: len(waits)] == waits
     assert set(calls[len(waits) :]) == {"change"}
 
@@ -475,7 +475,7 @@ def test_line_to_commit_is_printed_after_ctrl_c_but_not_after_a_rollback(
     )
     monkeypatch.setattr(StackWatcher, "wait_for_completion", Mock(side_effect=[outcome]))
     monkeypatch.setattr(change_sets, "explain_last_failure", lambda *_: "it failed")
-    changer = StackChanger(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", Console())
+    changer = StackChanger(cast("Account", FakeChangeSetClient("UPDATE_COMPLETE")), "etcd", Console())
     with pytest.raises(error, match="cancel-update-stack --stack-name etcd$" if has_line else "it failed"):
         changer.deploy(upload, {"ClusterSize": "7"}, DECLARED_PARAMETERS)
     assert ('parameter_overrides = ["ClusterSize=7"]' in capsys.readouterr().err) == has_line

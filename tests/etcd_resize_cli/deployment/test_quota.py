@@ -34,7 +34,7 @@ class ChangeSetRequested(Exception):
     """An exception that ends a command which has passed all checks."""
 
 
-class FakeAccount:
+class FakePreflightAccount:
     """An account that answers the preflight checks. Any call that would create something raises an error."""
 
     account_id, region = "111111111111", "eu-west-1"
@@ -167,12 +167,12 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
     return found
 
 
-def run(account: FakeAccount, line: str) -> None:
+def run(account: FakePreflightAccount, line: str) -> None:
     arguments = command._parse_arguments(shlex.split(line)[1:])
     load_subcommand(arguments.command).run(account, "etcd", arguments)
 
 
-def refusal(account: FakeAccount, line: str) -> str:
+def refusal(account: FakePreflightAccount, line: str) -> str:
     with pytest.raises(CommandError) as error:
         run(account, line)
     return str(error.value)
@@ -182,7 +182,9 @@ def suggested_commands(message: str) -> list[str]:
     return [line.strip() for line in message.splitlines() if line.startswith("  ")]
 
 
-def check(account: FakeAccount, requested: Mapping[str, str], before: Mapping[str, str]) -> list[str]:
+def check(
+    account: FakePreflightAccount, requested: Mapping[str, str], before: Mapping[str, str]
+) -> list[str]:
     """Run the preflight checks, and return their warnings."""
     warnings: list[str] = []
     preflight.run_preflight_checks(cast("Account", account), "etcd", requested, before, warnings.append)
@@ -193,7 +195,7 @@ def check(account: FakeAccount, requested: Mapping[str, str], before: Mapping[st
 def test_a_new_stack_is_refused_before_the_upload_and_the_suggested_command_passes(
     start: str, uploads: list[object]
 ) -> None:
-    account, options = FakeAccount(), "--tag 'team=a b' --region eu-west-1 --profile test"
+    account, options = FakePreflightAccount(), "--tag 'team=a b' --region eu-west-1 --profile test"
     message = refusal(account, f"etcd-resize {start} InstanceType=t4g.small {NETWORK_WORDS} {options}")
     assert not uploads
     assert "needs 6 vCPUs, and this account's quota in eu-west-1 has 5 of 5 left" in message
@@ -218,7 +220,7 @@ def test_a_new_stack_is_refused_before_the_upload_and_the_suggested_command_pass
 def test_the_suggestion_fits_the_image_the_zones_and_the_quota(
     words: str, not_offered: tuple[str, ...], ending: str
 ) -> None:
-    account = FakeAccount()
+    account = FakePreflightAccount()
     account.not_offered = {(name, "b") for name in not_offered}
     smaller, _ = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}"))
     assert smaller.endswith(ending)
@@ -228,14 +230,14 @@ def test_the_suggestion_fits_the_image_the_zones_and_the_quota(
 
 @pytest.mark.usefixtures("uploads")
 def test_no_type_is_suggested_for_an_image_that_cannot_be_read() -> None:
-    account = FakeAccount()
+    account = FakePreflightAccount()
     account.denied = {"ssm"}
     assert "InstanceType" not in refusal(account, f"etcd-resize deploy {NETWORK_WORDS} ImageId=/my/image")
 
 
 @pytest.mark.usefixtures("uploads")
 def test_with_no_vcpu_left_only_the_request_is_suggested_and_it_counts_other_instances() -> None:
-    account = FakeAccount(4)
+    account = FakePreflightAccount(4)
     account.launch(2, stack="other")
     (request,) = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS}"))
     assert request.endswith("--desired-value 16")
@@ -255,7 +257,7 @@ def test_with_no_vcpu_left_only_the_request_is_suggested_and_it_counts_other_ins
 def test_changes_of_a_cluster_need_room_for_their_new_instances(
     line: str, needed: int, recommended: int
 ) -> None:
-    account = FakeAccount(6 + needed - 1)
+    account = FakePreflightAccount(6 + needed - 1)
     account.launch(3)
     message = refusal(account, f"etcd-resize {line}")
     assert f"needs {needed} more vCPUs" in message
@@ -267,7 +269,7 @@ def test_changes_of_a_cluster_need_room_for_their_new_instances(
 
 @pytest.mark.usefixtures("stack")
 def test_replacing_all_members_is_offered_in_batches_that_fit() -> None:
-    account = FakeAccount(10)
+    account = FakePreflightAccount(10)
     account.launch(3)
     message = refusal(account, "etcd-resize --stack etcd-2 replace --all VolumeSize=40")
     batch, _ = suggested_commands(message)
@@ -290,7 +292,7 @@ def test_replacing_all_members_is_offered_in_batches_that_fit() -> None:
     ],
 )
 def test_parameters_that_replace_members_are_counted(requested: dict[str, str], needed: int) -> None:
-    account = FakeAccount(6)
+    account = FakePreflightAccount(6)
     account.launch(3)
     with pytest.raises(CommandError, match=f"needs {needed} more vCPUs"):
         check(account, requested, EXISTING)
@@ -311,37 +313,37 @@ def test_parameters_that_replace_members_are_counted(requested: dict[str, str], 
 def test_a_change_that_launches_no_standard_instance_passes_even_over_the_quota(
     requested: dict[str, str],
 ) -> None:
-    account = FakeAccount(5)
+    account = FakePreflightAccount(5)
     account.launch(3)
     assert not any("needs" in warning for warning in check(account, requested, EXISTING))
 
 
 @pytest.mark.parametrize("unused", [{"State": "stopped"}, {"InstanceLifecycle": "spot"}])
 def test_stopped_instances_and_spot_instances_use_no_quota(unused: dict[str, str]) -> None:
-    account = FakeAccount(6)
+    account = FakePreflightAccount(6)
     account.launch(2)
     account.launch(1, **unused)
     assert check(account, {"Replace3": "green"}, EXISTING) == []
 
 
 def test_the_instances_of_a_failed_creation_do_not_count_against_the_next_attempt() -> None:
-    account = FakeAccount(12)
+    account = FakePreflightAccount(12)
     account.launch(5)
     assert check(account, NETWORK, {}) == []
 
 
 def test_an_unknown_quota_refuses_nothing() -> None:
-    denied = FakeAccount(0)
+    denied = FakePreflightAccount(0)
     denied.denied = {"service-quotas"}
-    assert check(denied, NETWORK, {}) == check(FakeAccount(None), NETWORK, {}) == []
+    assert check(denied, NETWORK, {}) == check(FakePreflightAccount(None), NETWORK, {}) == []
 
 
 def test_a_cluster_that_fits_but_cannot_be_upgraded_gets_a_warning() -> None:
     requested = {**NETWORK, "InstanceType": "c6g.medium"}
-    (warning,) = check(FakeAccount(5), requested, {})
+    (warning,) = check(FakePreflightAccount(5), requested, {})
     assert "no room to replace all members" in warning
     assert warning.endswith("--desired-value 6")
-    assert check(FakeAccount(6), requested, {}) == []
+    assert check(FakePreflightAccount(6), requested, {}) == []
 
 
 def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
@@ -353,7 +355,7 @@ def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
     monkeypatch.setattr(operations, "get_cluster_stack", lambda *_: stack)
     console = Console(soft_wrap=True)
     repair = operations.StackOperations(
-        cast("Account", FakeAccount(0)), stack, console, needs_confirmation=False
+        cast("Account", FakePreflightAccount(0)), stack, console, needs_confirmation=False
     )
     with pytest.raises(ChangeSetRequested):
         repair.update_stack("etcd-2")
@@ -362,7 +364,7 @@ def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
 
 @pytest.mark.usefixtures("uploads")
 def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
-    (warning,) = preflight.collect_preflight_warnings(cast("Account", FakeAccount()), "etcd", {})
+    (warning,) = preflight.collect_preflight_warnings(cast("Account", FakePreflightAccount()), "etcd", {})
     assert "Add InstanceType=c6g.medium" in warning
     assert warning.endswith("--desired-value 12")
 
@@ -380,7 +382,7 @@ def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
 def test_the_first_suggestion_passes_on_the_free_plan(
     quota: int | None, words: str, ending: str, uploads: list[object]
 ) -> None:
-    account = FakeAccount(quota, "FREE")
+    account = FakePreflightAccount(quota, "FREE")
     message = refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}")
     assert not uploads
     assert "This account is on AWS's Free plan" in message
@@ -394,16 +396,16 @@ def test_the_first_suggestion_passes_on_the_free_plan(
 @pytest.mark.usefixtures("uploads")
 @pytest.mark.parametrize("response", ["AccessDeniedException", "ResourceNotFoundException", "FUTURE_PLAN"])
 def test_an_unknown_plan_refuses_no_type_and_gets_a_suggestion_for_each_plan(response: str) -> None:
-    message = refusal(FakeAccount(5, response), f"etcd-resize deploy {NETWORK_WORDS}")
+    message = refusal(FakePreflightAccount(5, response), f"etcd-resize deploy {NETWORK_WORDS}")
     assert "plan is unknown" in message
     if_paid, if_free, _ = suggested_commands(message)
     for plan, suggestion in ((response, if_paid), ("PAID", if_paid), ("FREE", if_free)):
         with pytest.raises(ChangeSetRequested):
-            run(FakeAccount(5, plan), suggestion)
+            run(FakePreflightAccount(5, plan), suggestion)
 
 
 def test_a_type_that_the_plan_excludes_is_refused_before_a_replacement_needs_it() -> None:
-    account, excluded = FakeAccount(100, "FREE"), {"InstanceType": "m7g.large"}
+    account, excluded = FakePreflightAccount(100, "FREE"), {"InstanceType": "m7g.large"}
     with pytest.raises(CommandError, match=r"cannot launch m7g\.large"):
         check(account, excluded, EXISTING)
     assert check(account, {"ClusterSize": "1"}, EXISTING | excluded) == []
@@ -412,7 +414,7 @@ def test_a_type_that_the_plan_excludes_is_refused_before_a_replacement_needs_it(
 @pytest.mark.usefixtures("stack")
 @pytest.mark.parametrize(("quota", "is_offered"), [(8, False), (12, True)])
 def test_a_growth_is_offered_only_to_an_odd_size(quota: int, *, is_offered: bool) -> None:
-    account = FakeAccount(quota)
+    account = FakePreflightAccount(quota)
     account.launch(3)
     offers = [line for line in refusal(account, "etcd-resize resize 7").splitlines() if "is room" in line]
     assert offers == (["There is room for ClusterSize=5."] if is_offered else [])

@@ -24,7 +24,7 @@ OUTPUTS = {
 }
 
 
-class FakeS3Account:
+class FakeStoredSettingsAccount:
     """A fake account whose stored settings record 7 as the number of the last replacement.
 
     If ``error`` is given, reading the settings raises that error instead.
@@ -33,7 +33,7 @@ class FakeS3Account:
     def __init__(self, error: Exception | None = None) -> None:
         self._error = error
 
-    def client(self, _: str) -> FakeS3Account:
+    def client(self, _: str) -> FakeStoredSettingsAccount:
         return self
 
     def get_object(self, **request: str) -> dict[str, Any]:
@@ -45,11 +45,13 @@ class FakeS3Account:
 
 
 def get_replacement_parameters(
-    *names: str, parameters: dict[str, str], bucket: FakeS3Account | None = None
+    *names: str, parameters: dict[str, str], bucket: FakeStoredSettingsAccount | None = None
 ) -> dict[str, str]:
     """Return the parameter changes that replace the named members, or all members if none is named."""
     stack = Stack("prod", "arn", "UPDATE_COMPLETE", parameters, OUTPUTS)
-    return replacement.build_replacement_parameters(cast("Account", bucket or FakeS3Account()), stack, names)
+    return replacement.build_replacement_parameters(
+        cast("Account", bucket or FakeStoredSettingsAccount()), stack, names
+    )
 
 
 def test_a_replacement_has_a_higher_number_than_all_earlier_ones() -> None:
@@ -79,7 +81,7 @@ def test_unknown_member_and_missing_settings_are_errors() -> None:
         get_replacement_parameters(
             "etcd-1",
             parameters={"AutomaticReplacement": ""},
-            bucket=FakeS3Account(ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")),
+            bucket=FakeStoredSettingsAccount(ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")),
         )
 
 
@@ -90,6 +92,6 @@ def test_missing_state_is_unknown_instead_of_empty() -> None:
 
 
 def test_a_user_who_may_not_read_the_bucket_can_still_replace_a_member() -> None:
-    denied = FakeS3Account(ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject"))
+    denied = FakeStoredSettingsAccount(ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject"))
     parameters = {"AutomaticReplacement": "3-1"}
     assert get_replacement_parameters("etcd-2", parameters=parameters, bucket=denied) == {"Replace2": "green"}

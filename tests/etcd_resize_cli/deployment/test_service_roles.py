@@ -91,7 +91,7 @@ def test_revision_matches_the_role_template() -> None:
     assert f"'{role_stacks.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
 
 
-class FakeAccount:
+class FakeServiceRoleAccount:
     """A fake account with the given service role. If ``denied`` is set, looking up the role fails."""
 
     def __init__(self, role: ServiceRole | None, *, denied: bool = False) -> None:
@@ -129,7 +129,7 @@ current_stack: list[Stack | None] = [None]
 
 
 def _set_up_changer(
-    monkeypatch: pytest.MonkeyPatch, account: FakeAccount, stack: Stack | None, role: str = ""
+    monkeypatch: pytest.MonkeyPatch, account: FakeServiceRoleAccount, stack: Stack | None, role: str = ""
 ) -> FakeChanger:
     current_stack[0] = stack
     monkeypatch.setattr(service_roles, "find_role_for_stack", account.look_up)
@@ -139,7 +139,7 @@ def _set_up_changer(
 
 
 def test_deploy_gives_an_existing_stack_the_boundary_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
+    changer = _set_up_changer(monkeypatch, FakeServiceRoleAccount(ROLE), _build_stack())
     ready, parameters = service_roles.choose_service_role_and_prepare_stack(
         changer, {"HealAfterMinutes": "10"}
     )
@@ -148,7 +148,7 @@ def test_deploy_gives_an_existing_stack_the_boundary_first(monkeypatch: pytest.M
 
 
 def test_resize_leaves_a_stack_without_a_role_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
+    changer = _set_up_changer(monkeypatch, FakeServiceRoleAccount(ROLE), _build_stack())
     ready, _ = service_roles.choose_service_role_and_prepare_stack(changer)
     assert ready.role == ""
     (message,) = changer.calls
@@ -161,11 +161,11 @@ def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:
     for stack in (None, _build_stack(ROLE.arn, BOUNDARY_ARN)):
         with pytest.raises(CommandError, match="run etcd-resize role"):
             service_roles.choose_service_role_and_prepare_stack(
-                _set_up_changer(monkeypatch, FakeAccount(old), stack), {}
+                _set_up_changer(monkeypatch, FakeServiceRoleAccount(old), stack), {}
             )
     assert (
         service_roles.choose_service_role_and_prepare_stack(
-            _set_up_changer(monkeypatch, FakeAccount(old), _build_stack(CUSTOM_ROLE_ARN)), {}
+            _set_up_changer(monkeypatch, FakeServiceRoleAccount(old), _build_stack(CUSTOM_ROLE_ARN)), {}
         )[0].role
         == ""
     )
@@ -174,7 +174,7 @@ def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_denied_role_lookup_is_not_reported_as_missing_role(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    account = FakeAccount(ROLE, denied=True)
+    account = FakeServiceRoleAccount(ROLE, denied=True)
     changer = _set_up_changer(monkeypatch, account, None)
     assert service_roles.choose_service_role_and_prepare_stack(changer, {})[0].role == ""
     assert "Not authorized: iam:GetRole" in str(changer.calls)
@@ -190,7 +190,7 @@ def test_denied_role_lookup_is_not_reported_as_missing_role(
 
 
 def test_deletion_does_not_report_an_unreadable_role_as_absent(monkeypatch: pytest.MonkeyPatch) -> None:
-    account, console = FakeAccount(None, denied=True), Mock()
+    account, console = FakeServiceRoleAccount(None, denied=True), Mock()
     monkeypatch.setattr(service_roles, "find_service_role", account.look_up)
     assert service_roles.choose_role_argument_for_stack_deletion(account, Mock(options={}), console) == {}
     assert "Not authorized: iam:GetRole" in console.print.call_args.args[0]

@@ -37,7 +37,7 @@ COPIED_OBJECTS = {
 }
 
 
-class FakeS3Account:
+class FakeSnapshotBucketAccount:
     """A fake account in eu-west-1 with one S3 bucket.
 
     If ``error_code`` is not empty, listing the bucket fails with that code.
@@ -50,7 +50,7 @@ class FakeS3Account:
     ) -> None:
         self._objects, self._bucket_region, self._error_code = objects, bucket_region, error_code
 
-    def client(self, _: str) -> FakeS3Account:
+    def client(self, _: str) -> FakeSnapshotBucketAccount:
         return self
 
     def head_bucket(self, **_: str) -> dict[str, Any]:
@@ -68,7 +68,7 @@ class FakeS3Account:
         return {"Body": io.BytesIO(self._objects[Key].encode())}
 
 
-def resolve_restore_parameters(cloud: FakeS3Account, url: str, *overrides: str) -> list[str]:
+def resolve_restore_parameters(cloud: FakeSnapshotBucketAccount, url: str, *overrides: str) -> list[str]:
     """Return the ``NAME=VALUE`` parameters with which a new stack is restored from this S3 URL."""
     return snapshot_copies.find_snapshot_and_build_new_stack_parameters(
         cast("Account", cloud), url, overrides, lambda _: None
@@ -77,7 +77,9 @@ def resolve_restore_parameters(cloud: FakeS3Account, url: str, *overrides: str) 
 
 @pytest.mark.parametrize("address", ["s3://copies", "s3://copies/", f"s3://copies/{FOLDER}"])
 def test_newest_copy_is_restored_with_region_independent_parameters(address: str) -> None:
-    assert resolve_restore_parameters(FakeS3Account(COPIED_OBJECTS), address, "ClusterSize=3") == [
+    assert resolve_restore_parameters(
+        FakeSnapshotBucketAccount(COPIED_OBJECTS), address, "ClusterSize=3"
+    ) == [
         f"RestoreFrom=s3://copies/{NEW_SNAPSHOT_KEY}",
         "ClusterName=orders",
         "Domain=orders.internal",
@@ -90,7 +92,7 @@ def test_newest_copy_is_restored_with_region_independent_parameters(address: str
 def test_omitted_parameters_are_reported() -> None:
     messages: list[str] = []
     snapshot_copies.find_snapshot_and_build_new_stack_parameters(
-        cast("Account", FakeS3Account(COPIED_OBJECTS)), "s3://copies", (), messages.append
+        cast("Account", FakeSnapshotBucketAccount(COPIED_OBJECTS)), "s3://copies", (), messages.append
     )
     omitted = "VpcId, SnapshotCopyBucket, AlarmTopicArn, OfALaterRelease"
     assert messages == [
@@ -101,7 +103,7 @@ def test_omitted_parameters_are_reported() -> None:
 
 def test_an_older_copy_is_restored_in_the_same_way() -> None:
     newest, older = (
-        resolve_restore_parameters(FakeS3Account(COPIED_OBJECTS), address)
+        resolve_restore_parameters(FakeSnapshotBucketAccount(COPIED_OBJECTS), address)
         for address in ("s3://copies", f"s3://copies/{OLD_SNAPSHOT_KEY}")
     )
     assert older == [f"RestoreFrom=s3://copies/{OLD_SNAPSHOT_KEY}", *newest[1:]]
@@ -111,7 +113,7 @@ def test_snapshots_of_earlier_release_need_no_parameters_file() -> None:
     """The user has copied the stack's bucket manually. The final snapshot of a deleted stack has a name prefix."""
     last = "etcd/snapshots/last-20261222T100000Z-r9-etcd-2.db"
     objects = {"etcd/snapshots/20261222T090000Z-r7-etcd-1.db": "", last: "", "etcd/pki/authority": ""}
-    assert resolve_restore_parameters(FakeS3Account(objects), "s3://copies/etcd/") == [
+    assert resolve_restore_parameters(FakeSnapshotBucketAccount(objects), "s3://copies/etcd/") == [
         f"RestoreFrom=s3://copies/{last}"
     ]
 
@@ -124,12 +126,12 @@ def test_the_newest_snapshot_can_have_any_name_that_release_0_5_accepted(
     name: str, beside: dict[str, str]
 ) -> None:
     key = f"{FOLDER}snapshots/{name}"
-    cloud = FakeS3Account({**beside, key: "", f"{FOLDER}snapshots/monday.db": ""})
+    cloud = FakeSnapshotBucketAccount({**beside, key: "", f"{FOLDER}snapshots/monday.db": ""})
     assert resolve_restore_parameters(cloud, "s3://copies/") == [f"RestoreFrom=s3://copies/{key}"]
 
 
 def test_url_of_single_file_is_used_unchanged() -> None:
-    assert resolve_restore_parameters(FakeS3Account({}), "s3://b/monday", "Tls=off") == [
+    assert resolve_restore_parameters(FakeSnapshotBucketAccount({}), "s3://b/monday", "Tls=off") == [
         "RestoreFrom=s3://b/monday",
         "Tls=off",
     ]
@@ -138,28 +140,40 @@ def test_url_of_single_file_is_used_unchanged() -> None:
 @pytest.mark.parametrize(
     ("cloud", "words", "message"),
     [
-        (FakeS3Account({}, error_code="NoSuchBucket"), (), "cannot read the bucket copies: NoSuchBucket"),
-        (FakeS3Account({}, error_code="AccessDenied"), (), "cannot read the bucket copies: AccessDenied"),
-        (FakeS3Account({}), (), "s3://copies/ has no snapshot of a cluster: name another bucket or folder"),
         (
-            FakeS3Account(COPIED_OBJECTS, "us-east-2"),
+            FakeSnapshotBucketAccount({}, error_code="NoSuchBucket"),
+            (),
+            "cannot read the bucket copies: NoSuchBucket",
+        ),
+        (
+            FakeSnapshotBucketAccount({}, error_code="AccessDenied"),
+            (),
+            "cannot read the bucket copies: AccessDenied",
+        ),
+        (
+            FakeSnapshotBucketAccount({}),
+            (),
+            "s3://copies/ has no snapshot of a cluster: name another bucket or folder",
+        ),
+        (
+            FakeSnapshotBucketAccount(COPIED_OBJECTS, "us-east-2"),
             (),
             "the bucket copies is in us-east-2, .* add --region us-east-2",
         ),
         (
-            FakeS3Account(COPIED_OBJECTS),
+            FakeSnapshotBucketAccount(COPIED_OBJECTS),
             ("ClusterName=users",),
             "has copies of the cluster orders: leave out ClusterName",
         ),
         (
-            FakeS3Account({**COPIED_OBJECTS, NEW_SNAPSHOT_KEY.replace("/etcd/", "/users/"): ""}),
+            FakeSnapshotBucketAccount({**COPIED_OBJECTS, NEW_SNAPSHOT_KEY.replace("/etcd/", "/users/"): ""}),
             (),
             f"several clusters, so name one of them: s3://copies/{FOLDER}, s3://copies/.*/users/",
         ),
     ],
 )
 def test_a_bucket_that_cannot_be_used_is_refused_before_anything_is_created(
-    cloud: FakeS3Account, words: tuple[str, ...], message: str
+    cloud: FakeSnapshotBucketAccount, words: tuple[str, ...], message: str
 ) -> None:
     with pytest.raises(CommandError, match=message):
         resolve_restore_parameters(cloud, "s3://copies/", *words)

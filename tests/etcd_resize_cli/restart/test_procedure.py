@@ -27,7 +27,7 @@ LOCK_KEY = "etcd/stacks/etcd/restarts.json"
 
 
 @dataclass
-class FakeCluster:
+class FakeRestartableCluster:
     """Three members, of which those in ``down`` have missed a revocation."""
 
     down: set[str] = field(default_factory=set)
@@ -97,8 +97,8 @@ class FakeCluster:
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
-    fake = FakeCluster()
+def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeRestartableCluster:
+    fake = FakeRestartableCluster()
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
     monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", fake.send_list)
     monkeypatch.setattr(procedure, "get_stack", lambda *_: Mock(status=fake.later_status))
@@ -107,37 +107,43 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     return fake
 
 
-def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(cluster: FakeCluster) -> None:
+def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(
+    cluster: FakeRestartableCluster,
+) -> None:
     cluster.down, cluster.lacking_list = {"etcd-3"}, {"etcd-3"}
     cluster.restart("etcd-1", "etcd-3")
     assert cluster.calls == ["restart etcd-3", "send list", "restart etcd-1"]
 
 
-def test_no_list_is_sent_without_tls(cluster: FakeCluster) -> None:
+def test_no_list_is_sent_without_tls(cluster: FakeRestartableCluster) -> None:
     cluster.down = {"etcd-3"}
     cluster.restart("etcd-3", tls="off")
     assert cluster.calls == ["restart etcd-3"]
 
 
-def test_restart_fails_if_revoked_certificates_still_work(cluster: FakeCluster) -> None:
+def test_restart_fails_if_revoked_certificates_still_work(cluster: FakeRestartableCluster) -> None:
     cluster.down, cluster.lacking_list, cluster.may_invoke_provider = {"etcd-3"}, {"etcd-3"}, False
     with pytest.raises(CommandError, match="etcd-3 lacks the list"):
         cluster.restart("etcd-3")
 
 
-def test_missing_permission_is_only_printed_if_no_revocation_is_pending(cluster: FakeCluster) -> None:
+def test_missing_permission_is_only_printed_if_no_revocation_is_pending(
+    cluster: FakeRestartableCluster,
+) -> None:
     cluster.down, cluster.may_invoke_provider = {"etcd-3"}, False
     assert "the stack sends it within the hour" in cluster.restart("etcd-3")
 
 
-def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(cluster: FakeCluster) -> None:
+def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(
+    cluster: FakeRestartableCluster,
+) -> None:
     cluster.down, cluster.lacking_list = {"etcd-2", "etcd-3"}, {"etcd-2", "etcd-3"}
     assert cluster.restart("etcd-3").endswith("etcd-3: healthy.\netcd-2 lacks the list\n")
 
 
 @pytest.mark.parametrize("may_write_bucket", [True, False])
 def test_held_lock_refuses_a_restart_but_not_the_start_of_a_dead_member(
-    cluster: FakeCluster, *, may_write_bucket: bool
+    cluster: FakeRestartableCluster, *, may_write_bucket: bool
 ) -> None:
     lock = cluster.objects[LOCK_KEY] = json.dumps({"until": time.time() + 100}).encode()
     cluster.down, cluster.may_write_bucket = {"etcd-3"}, may_write_bucket
@@ -149,14 +155,14 @@ def test_held_lock_refuses_a_restart_but_not_the_start_of_a_dead_member(
     )
 
 
-def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: FakeCluster) -> None:
+def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: FakeRestartableCluster) -> None:
     cluster.may_write_bucket = False
     assert cluster.restart("etcd-1", "etcd-2").count("Warning: the lock for restarts is not available") == 1
     assert cluster.calls == ["restart etcd-1", "restart etcd-2"]
 
 
 def test_lock_is_released_after_an_interruption(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedure, "_restart_instances", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
@@ -165,7 +171,7 @@ def test_lock_is_released_after_an_interruption(
 
 
 def test_no_member_restarts_without_a_health_report(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedure, "fetch_health_report", Mock(side_effect=CommandError("no report")))
     with pytest.raises(CommandError, match="no report"):
@@ -173,7 +179,7 @@ def test_no_member_restarts_without_a_health_report(
     assert (cluster.calls, cluster.objects) == ([], {})
 
 
-def test_only_dead_members_restart_during_an_update(cluster: FakeCluster) -> None:
+def test_only_dead_members_restart_during_an_update(cluster: FakeRestartableCluster) -> None:
     with pytest.raises(CommandError, match="the stack is being changed"):
         cluster.restart("etcd-1", status="UPDATE_IN_PROGRESS")
     cluster.down = {"etcd-3"}
@@ -181,14 +187,14 @@ def test_only_dead_members_restart_during_an_update(cluster: FakeCluster) -> Non
     assert cluster.calls == ["restart etcd-3"]
 
 
-def test_restarts_stop_when_an_update_begins(cluster: FakeCluster) -> None:
+def test_restarts_stop_when_an_update_begins(cluster: FakeRestartableCluster) -> None:
     cluster.later_status = "UPDATE_IN_PROGRESS"
     with pytest.raises(CommandError, match="the stack is being changed"):
         cluster.restart("etcd-1", "etcd-2")
     assert cluster.calls == ["restart etcd-1"]
 
 
-def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:
+def test_refused_restart_changes_nothing(cluster: FakeRestartableCluster) -> None:
     cluster.down = {"etcd-3"}
     with pytest.raises(CommandError, match="without etcd-1, the cluster has no quorum"):
         cluster.restart("etcd-1")
@@ -197,7 +203,7 @@ def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:
 
 @pytest.mark.parametrize("is_ever_visible", [True, False])
 def test_restart_without_a_view_continues_although_the_first_member_finds_no_quorum(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
+    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
 ) -> None:
     def fetch_report(*_: object) -> HealthReport:
         report = cluster.build_report()
@@ -215,20 +221,22 @@ def test_restart_without_a_view_continues_although_the_first_member_finds_no_quo
     assert cluster.calls == ["restart etcd-1", "restart etcd-2", "restart etcd-3"]
 
 
-def test_the_health_check_learns_of_each_healthy_member_before_it_restarts(cluster: FakeCluster) -> None:
+def test_the_health_check_learns_of_each_healthy_member_before_it_restarts(
+    cluster: FakeRestartableCluster,
+) -> None:
     cluster.down = {"etcd-3"}
     cluster.restart("etcd-1", "etcd-2", "etcd-3")
     assert cluster.announced_before_restart == [[], ["etcd-1"], ["etcd-1", "etcd-2"]]
 
 
-def test_a_user_without_access_to_the_bucket_can_restart(cluster: FakeCluster) -> None:
+def test_a_user_without_access_to_the_bucket_can_restart(cluster: FakeRestartableCluster) -> None:
     cluster.may_write_bucket = False
     assert "counts towards UnstableMembersAlarm" in cluster.restart("etcd-1")
     assert cluster.calls == ["restart etcd-1"]
 
 
 def test_restart_waits_until_the_survivor_has_noticed_that_its_leader_is_dead(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leaders = iter(["etcd-1"])
 

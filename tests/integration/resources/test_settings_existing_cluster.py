@@ -37,7 +37,7 @@ LOGIN = {"EtcdUser": "root", "EtcdPasswordSecret": "password"}
 CA_LOCATION = "theirs/authority.json"
 
 
-class JoiningStack(ProcessStack):
+class JoiningProcessStack(ProcessStack):
     """A stack with default settings that is about to join the cluster ``old``."""
 
     def __init__(self, old: InstallerCluster, addresses: list[str]) -> None:
@@ -61,7 +61,7 @@ class JoiningStack(ProcessStack):
         return str(refusal.value)
 
 
-Prepare = Callable[[Layout], JoiningStack]
+Prepare = Callable[[Layout], JoiningProcessStack]
 
 
 @pytest.fixture
@@ -69,14 +69,14 @@ def prepare(addresses: list[str], tmp_path: Path) -> Iterator[Prepare]:
     """Yield a function that starts one member in a layout, and returns a stack that can join it."""
     with ExitStack() as cleanup:
 
-        def start(layout: Layout) -> JoiningStack:
+        def start(layout: Layout) -> JoiningProcessStack:
             old = InstallerCluster(layout, tmp_path, addresses[:1])
             if (tmp_path / "root.pem").exists():  # Certificates of an intermediate CA come with their chain.
                 for file in (tmp_path / "member.pem", old.client_certificate_file):
                     file.write_text(file.read_text() + old.ca_file.read_text())
             cleanup.callback(old.stop)
             old.start()
-            stack = JoiningStack(old, addresses[1:])
+            stack = JoiningProcessStack(old, addresses[1:])
             cleanup.callback(stack.stop)
             return stack
 

@@ -95,7 +95,7 @@ def test_stack_status_is_logged_but_api_call_is_not() -> None:
 # ---- commands, and who may send them ----
 
 
-class FakePlayground:
+class RecordingPlayground:
     """A fake playground that records the commands that it receives.
 
     A deployment blocks until ``finish_deploy`` is set, which ``terminate_running_commands`` also does.
@@ -132,12 +132,12 @@ class FakePlayground:
 
 
 @pytest.fixture
-def fake(tmp_path: Path) -> FakePlayground:
-    return FakePlayground(tmp_path)
+def fake(tmp_path: Path) -> RecordingPlayground:
+    return RecordingPlayground(tmp_path)
 
 
 @pytest.fixture
-def page(fake: FakePlayground) -> Iterator[LivePage]:
+def page(fake: RecordingPlayground) -> Iterator[LivePage]:
     with LivePage(cast("Playground", fake), "etcd") as running:
         yield running
 
@@ -169,7 +169,7 @@ def test_page_is_served_at_its_secret_url(page: LivePage) -> None:
 
 
 def test_foreign_origin_can_neither_read_events_nor_send_commands(
-    page: LivePage, fake: FakePlayground
+    page: LivePage, fake: RecordingPlayground
 ) -> None:
     command, host = {"do": "kill", "machine": "i-1"}, urlsplit(page.address).netloc
     forbidden_requests: list[tuple[str, dict[str, str]]] = [
@@ -210,7 +210,7 @@ def test_invalid_command_is_refused_with_one_sentence(page: LivePage, command: o
 
 
 def test_only_one_deployment_runs_at_a_time_and_its_result_is_reported(
-    page: LivePage, fake: FakePlayground
+    page: LivePage, fake: RecordingPlayground
 ) -> None:
     assert send_request(page, "POST", "orders", {"do": "deploy", "size": 3})[0] == 200
     assert "is running already" in send_request(page, "POST", "orders", {"do": "deploy", "size": 5})[1]
@@ -221,7 +221,7 @@ def test_only_one_deployment_runs_at_a_time_and_its_result_is_reported(
     assert fake.received == [("etcd", "3")]
 
 
-def test_closing_the_page_stops_the_deployment_and_event_streams(fake: FakePlayground) -> None:
+def test_closing_the_page_stops_the_deployment_and_event_streams(fake: RecordingPlayground) -> None:
     with LivePage(cast("Playground", fake), "etcd") as page:
         url = urlsplit(page.address)
         connection = http.client.HTTPConnection(url.netloc, timeout=5)

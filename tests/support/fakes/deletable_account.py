@@ -49,7 +49,7 @@ HEALTHY_REPORT = {"state": "healthy", "has_quorum": True, "members": []}
 
 
 @dataclass
-class FakeInstance:
+class FakeEc2Instance:
     """An EC2 instance, which by default is the protected instance of the stack's member."""
 
     address: str = NAMES.address
@@ -93,7 +93,7 @@ class DeletableAccount:
     """The logical IDs of the resources that the stack still has."""
     missing: tuple[StackResource, ...] = ()
     """The resources that were deleted outside CloudFormation."""
-    instances: dict[str, FakeInstance] = field(default_factory=lambda: {"i-1": FakeInstance()})
+    instances: dict[str, FakeEc2Instance] = field(default_factory=lambda: {"i-1": FakeEc2Instance()})
     snapshots: list[str] | None = field(default_factory=list)
     """The names of the snapshots, or None if the bucket is deleted."""
     records: list[DnsRecord] = field(default_factory=list)
@@ -217,7 +217,7 @@ class DeletableAccount:
         }
 
     def describe_instances(self, **request: Any) -> dict[str, Any]:
-        def matches(instance_id: str, instance: FakeInstance) -> bool:
+        def matches(instance_id: str, instance: FakeEc2Instance) -> bool:
             values = {
                 "instance-id": instance_id,
                 "instance-state-name": instance.state,

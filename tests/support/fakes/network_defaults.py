@@ -8,7 +8,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 
 
-class FakeEc2:
+class FakeNetworkInterfaceClient:
     """A fake EC2 with one network interface, in a subnet that assigns public addresses."""
 
     def __init__(self, *, members: bool = False) -> None:
@@ -24,7 +24,7 @@ class FakeEc2:
         self.public = public
 
 
-class FakeCloudFormation:
+class FakeNestedStacksClient:
     """A fake CloudFormation with one stack and the nested stacks of its members."""
 
     def __init__(self, *members: str, refuses: bool = False, is_new: bool = False) -> None:
@@ -43,17 +43,17 @@ class FakeCloudFormation:
 
 def send_defaults_event(
     monkeypatch: pytest.MonkeyPatch,
-    ec2: FakeEc2,
+    ec2: FakeNetworkInterfaceClient,
     wanted: str = "",
     markers: str = "blue",
     physical: str = "",
-    stacks: FakeCloudFormation | None = None,
+    stacks: FakeNestedStacksClient | None = None,
     internet: str = "",
     **domain: str,
 ) -> network.ResourceResponse:
     """Send a Create or Update event for the network defaults, and return the response."""
     monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
-    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeCloudFormation())
+    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeNestedStacksClient())
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
     properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}

@@ -105,7 +105,7 @@ class WatchedStack(SimulatedStack):
             super().send_command(identity, text)
 
 
-class AdoptingStack(Stack):
+class StackWithOldMember(Stack):
     """The stack as it would be if it had joined a cluster that already had the member ``old_name``."""
 
     def __init__(self, world: SimulatedStack, old_name: str) -> None:
@@ -292,7 +292,7 @@ class Scenario:
                 case ["adopt", name]:
                     ids = [member.id for member in world.etcd.members if member.name == name]
                     event = {"action": "remove-old-member", "members": ids}
-                    run_maintenance_action(AdoptingStack(world, name), event, 800)
+                    run_maintenance_action(StackWithOldMember(world, name), event, 800)
                 case ["disconnect"]:
                     world.operations.console.print(invoke_action(world, "disconnect"))
                 case _:

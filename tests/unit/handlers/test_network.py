@@ -15,7 +15,11 @@ from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.resources.settings.user_data import find_internet_dependency
-from tests.support.fakes.network_defaults import FakeCloudFormation, FakeEc2, send_defaults_event
+from tests.support.fakes.network_defaults import (
+    FakeNestedStacksClient,
+    FakeNetworkInterfaceClient,
+    send_defaults_event,
+)
 from tests.support.fakes.stack import FakeStack
 
 
@@ -23,7 +27,7 @@ from tests.support.fakes.stack import FakeStack
 def test_only_a_new_stack_gets_no_public_addresses(
     monkeypatch: pytest.MonkeyPatch, *, members: bool, default: str
 ) -> None:
-    ec2 = FakeEc2(members=members)
+    ec2 = FakeNetworkInterfaceClient(members=members)
     first = send_defaults_event(monkeypatch, ec2)
     ec2.members = True
     chosen = send_defaults_event(monkeypatch, ec2, "on", physical=first.physical_id)
@@ -39,7 +43,9 @@ def test_only_a_new_stack_gets_no_public_addresses(
 def test_new_stack_gets_no_public_addresses_although_a_deleted_namesake_has_left_instances(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    response = send_defaults_event(monkeypatch, FakeEc2(members=True), stacks=FakeCloudFormation(is_new=True))
+    response = send_defaults_event(
+        monkeypatch, FakeNetworkInterfaceClient(members=True), stacks=FakeNestedStacksClient(is_new=True)
+    )
     assert (response.physical_id, response.attributes["PublicAddresses"]) == (network.NEW_STACK_ID, "off")
 
 
@@ -49,18 +55,23 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
     with pytest.raises(
         Refused, match=r"needs the internet \(packages:\), .* set PublicAddresses=on, or set SubnetIds"
     ):
-        send_defaults_event(monkeypatch, FakeEc2(), internet="packages:")
+        send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), internet="packages:")
     for chosen in ("on", "off"):
         assert (
-            send_defaults_event(monkeypatch, FakeEc2(), chosen, internet="packages:").physical_id
+            send_defaults_event(
+                monkeypatch, FakeNetworkInterfaceClient(), chosen, internet="packages:"
+            ).physical_id
             == network.NEW_STACK_ID
         )
-    monkeypatch.setattr(FakeEc2, "has_public_ip_on_launch", lambda *_: False)
+    monkeypatch.setattr(FakeNetworkInterfaceClient, "has_public_ip_on_launch", lambda *_: False)
     assert (
-        send_defaults_event(monkeypatch, FakeEc2(), internet="packages:").physical_id == network.NEW_STACK_ID
+        send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), internet="packages:").physical_id
+        == network.NEW_STACK_ID
     ), "as in release 0.4"
     monkeypatch.undo()
-    existing = send_defaults_event(monkeypatch, FakeEc2(members=True), internet="packages:")
+    existing = send_defaults_event(
+        monkeypatch, FakeNetworkInterfaceClient(members=True), internet="packages:"
+    )
     assert existing.attributes["PublicAddresses"] == "subnet"
 
 
@@ -105,7 +116,7 @@ def test_members_with_public_addresses_may_reach_what_the_function_cannot() -> N
 def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_default(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    ec2 = FakeEc2()
+    ec2 = FakeNetworkInterfaceClient()
     monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
     before: dict[str, Any] = {}
     observed = []
@@ -123,7 +134,7 @@ def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_defau
 def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
     refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
 
-    class ThrottledEc2(FakeEc2):
+    class ThrottledEc2(FakeNetworkInterfaceClient):
         def has_member_instances(self, *_: str) -> bool:
             if refusals:
                 raise refusals.pop()
@@ -270,20 +281,29 @@ def test_domain_used_only_by_another_cluster_is_refused(
             return {"10.0.0.5": "etcd-1"}
 
     monkeypatch.setattr(network, "HostedZone", Zone)
-    monkeypatch.setattr(FakeEc2, "find_provider_function_arns", lambda *_: {"other"}, raising=False)
+    monkeypatch.setattr(
+        FakeNetworkInterfaceClient, "find_provider_function_arns", lambda *_: {"other"}, raising=False
+    )
     with pytest.raises(Refused, match=r"etcd.internal has the members of another cluster \(etcd-1\)"):
-        send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
+        send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1")
     with pytest.raises(Refused, match="set another Domain"):
         send_defaults_event(
-            monkeypatch, FakeEc2(members=True), HostedZoneId="Z1", physical=network.NEW_STACK_ID
+            monkeypatch,
+            FakeNetworkInterfaceClient(members=True),
+            HostedZoneId="Z1",
+            physical=network.NEW_STACK_ID,
         )
     assert send_defaults_event(
-        monkeypatch, FakeEc2(), HostedZoneId="Z1", ExistingEndpoints="http://10.0.0.5:2379"
+        monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1", ExistingEndpoints="http://10.0.0.5:2379"
     )
-    assert send_defaults_event(monkeypatch, FakeEc2()), "a zone of its own is new"
+    assert send_defaults_event(monkeypatch, FakeNetworkInterfaceClient()), "a zone of its own is new"
     for harmless in ({"other", "arn"}, set[str]()):  # a rollback, and members that are terminated
-        monkeypatch.setattr(FakeEc2, "find_provider_function_arns", lambda *_, providers=harmless: providers)
-        assert send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
+        monkeypatch.setattr(
+            FakeNetworkInterfaceClient,
+            "find_provider_function_arns",
+            lambda *_, providers=harmless: providers,
+        )
+        assert send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1")
 
 
 @pytest.mark.parametrize(
@@ -298,8 +318,8 @@ def test_domain_used_only_by_another_cluster_is_refused(
 def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
     monkeypatch: pytest.MonkeyPatch, *, created_with: dict[str, Any], members: bool, memory: str
 ) -> None:
-    created = send_defaults_event(monkeypatch, FakeEc2(members=members), **created_with)
-    ec2, physical = FakeEc2(members=True), created.physical_id
+    created = send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(members=members), **created_with)
+    ec2, physical = FakeNetworkInterfaceClient(members=True), created.physical_id
     updated = send_defaults_event(monkeypatch, ec2, physical=physical, NewSnapshotCheckMemory="512")
     rolled_back = send_defaults_event(monkeypatch, ec2, physical=physical)
     for answer in (created, updated, rolled_back):

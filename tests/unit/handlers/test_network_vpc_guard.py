@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
-from tests.support.fakes.network_defaults import FakeCloudFormation
+from tests.support.fakes.network_defaults import FakeNestedStacksClient
 
 REFUSAL = r"^VpcId cannot be changed, .*: set VpcId=vpc-old and its subnets again"
 
@@ -50,7 +50,7 @@ def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
 
 def test_a_failed_lookup_is_not_reported_as_a_change_of_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_account(monkeypatch, {"vpc-old"}, [])
-    monkeypatch.setattr(network, "Stacks", lambda: FakeCloudFormation(refuses=True))
+    monkeypatch.setattr(network, "Stacks", lambda: FakeNestedStacksClient(refuses=True))
     monkeypatch.setattr(network, "retry_while_refused", lambda call: call())
     with pytest.raises(Refused, match="AccessDenied"):
         network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))

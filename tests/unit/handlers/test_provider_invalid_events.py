@@ -64,7 +64,7 @@ INVALID_VALUE_GENERATORS: list[Callable[[random.Random], Any]] = [
 ]
 
 
-class FakeLambdaContext:
+class FakeUnlimitedLambdaContext:
     """A Lambda context that always has 15 minutes left."""
 
     aws_request_id = "request"
@@ -153,11 +153,11 @@ def test_bad_events_are_answered_and_change_nothing(
         sent["ResponseURL"] += f"&number={number}"
         if is_from_own_stack(sent):
             with world.sending_events():
-                provider.handler(sent, FakeLambdaContext())
+                provider.handler(sent, FakeUnlimitedLambdaContext())
             expected += 1
         else:
             with pytest.raises(InvalidRequest, match="not answered"):
-                provider.handler(sent, FakeLambdaContext())
+                provider.handler(sent, FakeUnlimitedLambdaContext())
         assert len(answers) == expected, sent
         if is_from_own_stack(sent):
             assert_valid_response(answers[-1], sent)

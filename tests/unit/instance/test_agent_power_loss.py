@@ -32,7 +32,7 @@ esac
 """A stub for etcdutl whose restored data contains the old data."""
 
 
-class FakeInstance:
+class FakePowerLossInstance:
     """A directory with the agent's scripts. The power fails after the file operation with the number ``cut``."""
 
     def __init__(self, top: Path, cut: int, **files: str) -> None:
@@ -97,7 +97,9 @@ class FakeInstance:
 @pytest.mark.parametrize("step", range(1, 14))
 def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_path: Path) -> None:
     """The cluster's first member was removed and rejoins. Its previous command says that the cluster is new."""
-    instance = FakeInstance(tmp_path, step, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "new"))
+    instance = FakePowerLossInstance(
+        tmp_path, step, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "new")
+    )
     instance.run("./agent.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
     assert instance.count_file_operations() == step
     assert "=new" not in instance.read_effective_command() or (tmp_path / "data/member/wal").exists()
@@ -106,7 +108,7 @@ def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_pa
 @pytest.mark.ci
 @pytest.mark.parametrize("step", range(1, 25))
 def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
-    instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")
+    instance = FakePowerLossInstance(tmp_path, step, joined="0\n", revision="7\n")
     instance.run("./agent.sh", order=RESTORE_COMMAND)
     assert instance.count_file_operations() == step
     written = tmp_path / "data/member/written"
@@ -122,7 +124,7 @@ def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: 
 @pytest.mark.parametrize("restore", ["", f"{OWN_DATA_SOURCE} 1000"], ids=["join", "restore"])
 def test_data_is_durably_in_place_before_etcd_may_start(restore: str, tmp_path: Path) -> None:
     """The data can be on another volume than the join file, so only a sync keeps their changes in order."""
-    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n", revision="7\n")
     state = "new" if restore else "existing"
     instance.run(
         "./agent.sh", order=build_join_command(INITIAL_CLUSTER, state, restore=restore, token="etcd-1")
@@ -133,7 +135,7 @@ def test_data_is_durably_in_place_before_etcd_may_start(restore: str, tmp_path: 
 
 def test_restore_syncs_before_each_step_that_gives_up_data(tmp_path: Path) -> None:
     """After a power loss, the data of an earlier membership must not pass for the data from before this restore."""
-    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n", revision="7\n")
     (tmp_path / "data.left").mkdir()
     instance.run("./agent.sh", order=RESTORE_COMMAND)
     operations = instance.list_operations()
@@ -143,13 +145,15 @@ def test_restore_syncs_before_each_step_that_gives_up_data(tmp_path: Path) -> No
 
 @pytest.mark.ci
 def test_stop_syncs_the_database_whose_revision_it_reports(tmp_path: Path) -> None:
-    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n")
     instance.run("./agent.sh", order=build_stop_command())
     assert "sync data/member/snap/db" in instance.list_operations()
 
 
 def test_restore_leaves_the_data_of_a_member_that_was_not_stopped(tmp_path: Path) -> None:
-    instance = FakeInstance(tmp_path, 0, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "existing"))
+    instance = FakePowerLossInstance(
+        tmp_path, 0, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "existing")
+    )
     instance.run("./agent.sh", order=RESTORE_COMMAND)
     assert (tmp_path / "data/member/snap/db").read_text() == "old\n"
     assert not (tmp_path / "data.left").exists()
@@ -157,14 +161,14 @@ def test_restore_leaves_the_data_of_a_member_that_was_not_stopped(tmp_path: Path
 
 def test_restore_does_not_start_if_the_data_of_the_stopped_member_is_gone(tmp_path: Path) -> None:
     """Its volume may only be unmounted."""
-    instance = FakeInstance(tmp_path, 0, joined="0\n", revision="7\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n", revision="7\n")
     shutil.rmtree(tmp_path / "data/member")
     instance.run("./agent.sh", order=RESTORE_COMMAND)
     assert "there is no data" in (tmp_path / "run/restore-message").read_text()
 
 
 def test_join_keeps_the_current_data_rather_than_that_of_an_earlier_membership(tmp_path: Path) -> None:
-    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n")
     (tmp_path / "data.left").mkdir()
     instance.run("./agent.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
     assert (tmp_path / "data.left/snap/db").read_text() == "old\n"
@@ -172,7 +176,7 @@ def test_join_keeps_the_current_data_rather_than_that_of_an_earlier_membership(t
 
 def test_first_mark_of_the_data_is_durable(tmp_path: Path) -> None:
     """Without the mark, a member that has lost its data would start again with an empty directory."""
-    instance = FakeInstance(tmp_path, 0)
+    instance = FakePowerLossInstance(tmp_path, 0)
     instance.run("./data.sh", "mark")
     assert (tmp_path / "joined").exists()
     assert instance.list_unsynced_renames() == []
@@ -180,7 +184,7 @@ def test_first_mark_of_the_data_is_durable(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("instance_id", "status"), [("i-1", 0), ("i-2", 1)], ids=["original", "copy"])
 def test_copy_of_an_instance_does_not_start_its_member(instance_id: str, status: int, tmp_path: Path) -> None:
-    instance = FakeInstance(tmp_path, 0, joined="0\n")
+    instance = FakePowerLossInstance(tmp_path, 0, joined="0\n")
     with (tmp_path / "settings").open("a") as settings:
         settings.write("INSTANCE=i-1\n")
     (tmp_path / "var/lib/cloud/data").mkdir(parents=True)

@@ -33,7 +33,7 @@ esac
 """A stub that responds as systemd does for the stack's unit."""
 
 
-class FakeInstance:
+class FakeBoothookInstance:
     """A root directory in which the boothook has run as the instance ``i-1``."""
 
     def __init__(self, top: Path) -> None:
@@ -71,11 +71,11 @@ class FakeInstance:
 
 
 @pytest.fixture
-def instance(tmp_path: Path) -> FakeInstance:
-    return FakeInstance(tmp_path)
+def instance(tmp_path: Path) -> FakeBoothookInstance:
+    return FakeBoothookInstance(tmp_path)
 
 
-def test_instance_from_image_of_member_does_not_start_duplicate(instance: FakeInstance) -> None:
+def test_instance_from_image_of_member_does_not_start_duplicate(instance: FakeBoothookInstance) -> None:
     data = instance.prepare_path("/var/lib/etcd/default/member/wal")
     data.mkdir(parents=True)
     join = instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/join")
@@ -88,7 +88,9 @@ def test_instance_from_image_of_member_does_not_start_duplicate(instance: FakeIn
     assert "ADDRESS=10.0.0.3" in instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/settings").read_text()
 
 
-def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(instance: FakeInstance) -> None:
+def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(
+    instance: FakeBoothookInstance,
+) -> None:
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/join").write_text("ETCD_INITIAL_CLUSTER_STATE=new\n")
     current = instance.prepare_path("/var/lib/cloud/data/instance-id")
     check = (str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/data.sh")), "check")
@@ -104,7 +106,7 @@ def test_a_copy_of_an_instance_without_user_data_does_not_start_the_member(insta
     ("variable", "recorded"), [("iid-datasource-none", "iid-datasource-none"), ("", "i-1"), ("", "")]
 )
 def test_member_is_not_taken_for_a_copy_without_evidence(
-    instance: FakeInstance, variable: str, recorded: str
+    instance: FakeBoothookInstance, variable: str, recorded: str
 ) -> None:
     """The metadata service may be down, cloud-init may lack its deprecated variable, and the disk may be full."""
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/join").write_text("ETCD_INITIAL_CLUSTER_STATE=new\n")
@@ -130,13 +132,15 @@ def test_member_is_not_taken_for_a_copy_without_evidence(
     ids=["df of uutils", "df fails", "systemctl fails"],
 )
 def test_check_does_not_pass_because_a_tool_fails(
-    instance: FakeInstance, tool: str, script: str, problem: str
+    instance: FakeBoothookInstance, tool: str, script: str, problem: str
 ) -> None:
     instance.stub_command(tool, script)
     assert problem in instance.run_check_script()
 
 
-def start_etcd(instance: FakeInstance, *flags: str, **variables: str) -> tuple[dict[str, str], list[str]]:
+def start_etcd(
+    instance: FakeBoothookInstance, *flags: str, **variables: str
+) -> tuple[dict[str, str], list[str]]:
     """Run ``run.sh``, and return the environment variables and flags with which it starts etcd."""
     etcd = instance.prepare_path("/usr/lib/etcd-resize/etcd")
     etcd.write_text('#!/bin/sh\nenv\nprintf -- "%s\\n" "flags:" "$@"\n')
@@ -148,7 +152,7 @@ def start_etcd(instance: FakeInstance, *flags: str, **variables: str) -> tuple[d
     return dict(line.split("=", 1) for line in environment.splitlines()), rest.splitlines()
 
 
-def test_member_identity_cannot_be_overridden(instance: FakeInstance) -> None:
+def test_member_identity_cannot_be_overridden(instance: FakeBoothookInstance) -> None:
     flags = (
         "--name",
         "a",
@@ -166,7 +170,7 @@ def test_member_identity_cannot_be_overridden(instance: FakeInstance) -> None:
     assert not {"ETCD_WAL_DIR", "ETCD_DISCOVERY", "ETCD_CONFIG_FILE"} & set(variables)
 
 
-def test_other_options_are_accepted_as_flags_and_variables(instance: FakeInstance) -> None:
+def test_other_options_are_accepted_as_flags_and_variables(instance: FakeBoothookInstance) -> None:
     variables, remaining = start_etcd(
         instance,
         "--snapshot-count=555",
@@ -184,11 +188,11 @@ def test_other_options_are_accepted_as_flags_and_variables(instance: FakeInstanc
     assert variables["ETCD_SNAPSHOT_COUNT"] == "5"
 
 
-def test_the_repair_of_a_lost_quorum_can_force_a_new_cluster(instance: FakeInstance) -> None:
+def test_the_repair_of_a_lost_quorum_can_force_a_new_cluster(instance: FakeBoothookInstance) -> None:
     assert start_etcd(instance, "--force-new-cluster")[1] == ["--force-new-cluster"]
 
 
-def test_etcd_also_logs_to_the_journal(instance: FakeInstance) -> None:
+def test_etcd_also_logs_to_the_journal(instance: FakeBoothookInstance) -> None:
     for variables, remaining in (
         start_etcd(instance, "--log-outputs=/x"),
         start_etcd(instance, "--log-outputs", "/x"),
@@ -199,7 +203,7 @@ def test_etcd_also_logs_to_the_journal(instance: FakeInstance) -> None:
 
 @pytest.mark.parametrize(("level", "used"), [("warn", None), ("fatal", None), ("debug", "debug")])
 def test_log_level_cannot_hide_lines_that_agent_waits_for(
-    instance: FakeInstance, level: str, used: str | None
+    instance: FakeBoothookInstance, level: str, used: str | None
 ) -> None:
     for variables, remaining in (
         start_etcd(instance, f"--log-level={level}", "--debug"),
@@ -241,7 +245,7 @@ DEFAULTS_FILE, CONFIG_FILE = "/etc/default/etcd", "/etc/etcd/etcd.conf.yml"
     ],
 )  # fmt: skip
 def test_dangerous_or_ignored_options_prevent_join(
-    path: str, text: str, sentence: str, instance: FakeInstance
+    path: str, text: str, sentence: str, instance: FakeBoothookInstance
 ) -> None:
     instance.prepare_path(path).write_text(text)
     problem = instance.run_check_script()
@@ -258,7 +262,7 @@ def test_dangerous_or_ignored_options_prevent_join(
     ],
 )
 def test_user_unit_may_run_etcd_with_custom_command(
-    command: str, sentence: str, instance: FakeInstance
+    command: str, sentence: str, instance: FakeBoothookInstance
 ) -> None:
     program = command.partition(" ")[0]
     instance.prepare_path("command").write_text(
@@ -269,7 +273,7 @@ def test_user_unit_may_run_etcd_with_custom_command(
     assert over.exists() == program.endswith("/etcd")
 
 
-def test_lenient_document_may_keep_ignored_options(instance: FakeInstance) -> None:
+def test_lenient_document_may_keep_ignored_options(instance: FakeBoothookInstance) -> None:
     instance.boot(replace(SPEC, lenient=True), "i-2")
     instance.prepare_path(DEFAULTS_FILE).write_text("ETCD_WAL_DIR=/wal\nETCD_QUOTA_BACKEND_BYTES=9\n")
     instance.prepare_path(CONFIG_FILE).write_text("snapshot-count: 9\n")
@@ -278,7 +282,7 @@ def test_lenient_document_may_keep_ignored_options(instance: FakeInstance) -> No
     assert "sets --force-new-cluster" in instance.run_check_script()
 
 
-def test_concurrent_status_requests_share_one_check(instance: FakeInstance) -> None:
+def test_concurrent_status_requests_share_one_check(instance: FakeBoothookInstance) -> None:
     """Each check reloads systemd, which takes seconds on a small instance that is still booting."""
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/check.sh").write_text(
         "echo run >>runs; sleep 0.3; echo port 2379 is in use\n"
@@ -293,7 +297,7 @@ def test_concurrent_status_requests_share_one_check(instance: FakeInstance) -> N
     assert instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/runs").read_text() == "run\n"
 
 
-def test_repeated_command_reuses_check_result(instance: FakeInstance) -> None:
+def test_repeated_command_reuses_check_result(instance: FakeBoothookInstance) -> None:
     """The function waits five seconds for a response. Two concurrent commands would both move the data."""
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/check.sh").write_text(
         "echo run >>runs; echo port 2379 is in use\n"

@@ -74,7 +74,7 @@ COMMAND_STUBS = {
 }
 
 
-class FakeInstance:
+class FakeCoreOsInstance:
     """A root directory whose files ``Environment`` and ``EnvironmentFiles`` fake systemd's view of etcd's unit."""
 
     def __init__(self, top: Path) -> None:
@@ -101,8 +101,8 @@ class FakeInstance:
 
 
 @pytest.fixture
-def instance(tmp_path: Path) -> FakeInstance:
-    return FakeInstance(tmp_path)
+def instance(tmp_path: Path) -> FakeCoreOsInstance:
+    return FakeCoreOsInstance(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,9 @@ def instance(tmp_path: Path) -> FakeInstance:
         "#cloud-config\nhostname: &a 0644 # ünï `x` $(y)\ncoreos: {<<: {fleet: *a}}\n#end-of-document".encode(),
     ],
 )
-def test_coreos_cloudinit_gets_the_users_document_byte_for_byte(instance: FakeInstance, base: bytes) -> None:
+def test_coreos_cloudinit_gets_the_users_document_byte_for_byte(
+    instance: FakeCoreOsInstance, base: bytes
+) -> None:
     assert b"$private_ipv4" not in render_coreos_script(base), (
         "the coreos-cloudinit that runs the script would replace it"
     )
@@ -126,13 +128,13 @@ def test_coreos_cloudinit_gets_the_users_document_byte_for_byte(instance: FakeIn
     assert "start --no-block etcd-prepare.service etcd2.service" in instance.read("commands")
 
 
-def test_units_start_without_user_document(instance: FakeInstance) -> None:
+def test_units_start_without_user_document(instance: FakeCoreOsInstance) -> None:
     instance.boot(b"")
     assert not (instance.root / "applied").exists()
     assert "start --no-block etcd-prepare.service etcd2.service" in instance.read("commands")
 
 
-def test_coreos_cloudinit_gets_the_addresses_of_the_instance(instance: FakeInstance) -> None:
+def test_coreos_cloudinit_gets_the_addresses_of_the_instance(instance: FakeCoreOsInstance) -> None:
     """Unless the script passes the addresses, ``$private_ipv4`` expands to nothing (coreos/bugs#1865)."""
     instance.boot()
     assert instance.read("addresses") == "172.31.22.9 \n"
@@ -153,7 +155,7 @@ def test_coreos_cloudinit_gets_the_addresses_of_the_instance(instance: FakeInsta
     ],
 )  # fmt: skip
 def test_instance_reports_why_document_cannot_be_applied(
-    instance: FakeInstance, path: str, text: str, reason: str
+    instance: FakeCoreOsInstance, path: str, text: str, reason: str
 ) -> None:
     instance.write(path, text)
     instance.boot()
@@ -163,7 +165,7 @@ def test_instance_reports_why_document_cannot_be_applied(
     assert "etcd-prepare" not in instance.read("commands")
 
 
-def test_unit_missing_from_image_does_not_prevent_join(instance: FakeInstance) -> None:
+def test_unit_missing_from_image_does_not_prevent_join(instance: FakeCoreOsInstance) -> None:
     instance.write(
         "failure", 'Calling unit command "start" on "fleet.service"\nFailed to apply cloud-config\n'
     )
@@ -181,7 +183,7 @@ def test_unit_missing_from_image_does_not_prevent_join(instance: FakeInstance) -
     ],
 )  # fmt: skip
 def test_the_users_data_directory_stays_and_the_journal_gets_etcds_log(
-    instance: FakeInstance, variables: str, file: str, own: str
+    instance: FakeCoreOsInstance, variables: str, file: str, own: str
 ) -> None:
     instance.write("Environment", f"Environment={variables}\n")
     instance.write("mine", f"{file}\n")
@@ -198,7 +200,7 @@ def test_the_users_data_directory_stays_and_the_journal_gets_etcds_log(
 
 
 def test_reboot_keeps_rotated_authority_and_cloned_instance_does_not_start_duplicate(
-    instance: FakeInstance,
+    instance: FakeCoreOsInstance,
 ) -> None:
     spec = replace(ORIGINAL_MEMBER, ca_certificate="first\n")
     instance.boot(spec=spec)
@@ -210,7 +212,7 @@ def test_reboot_keeps_rotated_authority_and_cloned_instance_does_not_start_dupli
     assert not (instance.root / "etc/etcd-resize/join").exists()
 
 
-def test_document_is_applied_again_without_the_metadata_service(instance: FakeInstance) -> None:
+def test_document_is_applied_again_without_the_metadata_service(instance: FakeCoreOsInstance) -> None:
     instance.boot()
     instance.write("address", "")
     instance.write("addresses", "")

@@ -11,7 +11,7 @@ from etcd_resize.planning.users import find_restored_cluster_login_error
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.stack import FakeStack
 
-SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
+GUARDED_SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
 
 
 @pytest.mark.parametrize(
@@ -41,9 +41,9 @@ def test_a_snapshot_with_users_is_restored_only_if_the_functions_can_log_in(
     ("failed", "snapshot"),
     [
         ([], ""),
-        ([SNAPSHOT_URI], SNAPSHOT_URI),
-        (["", "", SNAPSHOT_URI, "s3://b/older.db"], SNAPSHOT_URI),
-        (["", "off", SNAPSHOT_URI], ""),
+        ([GUARDED_SNAPSHOT_URI], GUARDED_SNAPSHOT_URI),
+        (["", "", GUARDED_SNAPSHOT_URI, "s3://b/older.db"], GUARDED_SNAPSHOT_URI),
+        (["", "off", GUARDED_SNAPSHOT_URI], ""),
     ],
 )
 def test_the_snapshot_of_a_failed_restore_is_remembered_until_a_stack_starts_empty_on_purpose(
@@ -54,12 +54,14 @@ def test_the_snapshot_of_a_failed_restore_is_remembered_until_a_stack_starts_emp
 
 def test_a_snapshot_with_users_is_refused_before_there_is_an_instance() -> None:
     bucket = FakeBucket(
-        restorations={SNAPSHOT_URI: RestoreSnapshot(SNAPSHOT_URI, "ab" * 32, 4096, "", ("root",))}
+        restorations={
+            GUARDED_SNAPSHOT_URI: RestoreSnapshot(GUARDED_SNAPSHOT_URI, "ab" * 32, 4096, "", ("root",))
+        }
     )
     with pytest.raises(
         Refused, match=r"cannot restore s3://.*: it has authentication enabled: set EtcdUser and"
     ):
-        FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=bucket)
+        FakeStack(settings={"RestoreFrom": GUARDED_SNAPSHOT_URI}, bucket=bucket)
     assert bucket.states == {}
 
 
@@ -67,11 +69,11 @@ class RecreatedStack(FakeStack):
     """A stack whose predecessor of the same name failed before it had restored its snapshot."""
 
     def __post_init__(self) -> None:
-        self.stacks.failed = [{"RestoreFrom": ""}, {"RestoreFrom": SNAPSHOT_URI}]
+        self.stacks.failed = [{"RestoreFrom": ""}, {"RestoreFrom": GUARDED_SNAPSHOT_URI}]
         super().__post_init__()
 
 
 def test_stack_does_not_start_empty_after_failed_restore() -> None:
-    with pytest.raises(Refused, match=f"set RestoreFrom={SNAPSHOT_URI}, or for an empty cluster"):
+    with pytest.raises(Refused, match=f"set RestoreFrom={GUARDED_SNAPSHOT_URI}, or for an empty cluster"):
         RecreatedStack()
     RecreatedStack(settings={"RestoreFrom": "off"}).create_cluster(1)
