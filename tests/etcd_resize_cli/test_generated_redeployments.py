@@ -1,7 +1,7 @@
 """Deploy an unchanged file of parameters again, after commands and automatic actions have changed the stack's.
 
 Either the deployment is refused with the line to correct, or the cluster can still take a snapshot, replace a member
-and be restored. ``tests/stack/test_redeployment.py`` tells one such story with sam and etcd.
+and be restored. ``tests/stack/deployment/test_redeployment.py`` tells one such story with sam and etcd.
 """
 
 from __future__ import annotations

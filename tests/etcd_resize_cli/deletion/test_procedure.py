@@ -433,7 +433,7 @@ def test_forced_deletion_is_refused_while_a_snapshot_works() -> None:
 
 
 def test_steps_save_the_data_of_a_member_without_any_function() -> None:
-    """tests/stack/test_failed_deletion.py runs such steps. The running instance has left the cluster."""
+    """tests/stack/deletion/test_failed_deletion.py runs such steps. The running instance has left the cluster."""
     account = fail_first_deletion(takes_snapshot=False)
     stop_member(account)
     account.instances["i-0"] = FakeEc2Instance("10.0.0.9")

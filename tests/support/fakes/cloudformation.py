@@ -1,6 +1,6 @@
 """Simulate CloudFormation for the stack ``etcd``: send the events in order, and roll back after an error.
 
-``tests/stack/test_contract.py`` runs the same tests against this fake and the playground, so that both behave the
+``tests/stack/resize/test_contract.py`` runs the same tests against this fake and the playground, so that both behave the
 same.
 """
 

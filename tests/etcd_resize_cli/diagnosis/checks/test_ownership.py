@@ -1,4 +1,4 @@
-"""Test the advice for a cluster that its stack has disowned. ``tests/stack/test_redeployment.py`` follows it."""
+"""Test the advice for a cluster that its stack has disowned. ``tests/stack/deployment/test_redeployment.py`` follows it."""
 
 from __future__ import annotations
 

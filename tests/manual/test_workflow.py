@@ -1,4 +1,4 @@
-"""Check the workflow for GitHub Actions in the examples. tests/stack/test_pipeline.py runs its commands."""
+"""Check the workflow for GitHub Actions in the examples. tests/stack/deployment/test_pipeline.py runs its commands."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Check that every documented command has a valid target, operation, parameters and options.
 
-`test_doc_commands_coverage.py` lists the commands that no test runs.
+`test_commands_coverage.py` lists the commands that no test runs.
 """
 
 from __future__ import annotations
