@@ -20,7 +20,7 @@ def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Skip the preflight checks, which test_quota.py and tests/stack/deployment/test_preflight.py cover."""
+    """Skip the preflight checks, which test_quota.py and tests/stack/deployment/test_new_account.py cover."""
     monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])
 
 

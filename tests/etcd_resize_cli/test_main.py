@@ -16,17 +16,21 @@ from types import SimpleNamespace
 
 import pytest
 from botocore.exceptions import (
+    ClientError,
     EndpointConnectionError,
+    LoginRefreshRequired,
     NoCredentialsError,
     SSOTokenLoadError,
     TokenRetrievalError,
 )
 
+from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, build_parser, main
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.subcommands import delete as delete_command
 from etcd_resize_cli.subcommands import status as status_command
 from scripts import release
 from tests.support.processes.etcd import UnmanagedCluster
@@ -255,3 +259,28 @@ def test_released_abbreviations_of_profile_keep_working(words: list[str]) -> Non
 def test_released_abbreviations_do_not_compete_with_the_config_options(typed: str, option: str) -> None:
     arguments = build_parser().parse_args([*typed.split(), "--config-e", "prod"])
     assert (getattr(arguments, option), arguments.config_env) == (True, "prod")
+
+
+# Test the message for credentials that expire while a command waits for CloudFormation.
+#
+# If the stack has a service role, CloudFormation continues the operation.
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        ClientError({"Error": {"Code": "ExpiredToken", "Message": "is expired"}}, "DescribeStacks"),
+        LoginRefreshRequired(),
+    ],
+)
+def test_expired_credentials_are_not_reported_as_a_failed_change(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], error: Exception
+) -> None:
+    def delete(*_: object) -> int:
+        raise error
+
+    monkeypatch.setattr(delete_command, "run", delete)
+    assert command.main(["delete", "--region", "eu-west-1"]) == 1
+    printed = capsys.readouterr().err
+    assert "sign in again" in printed
+    assert "run etcd-resize --region eu-west-1 status" in printed

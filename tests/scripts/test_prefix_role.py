@@ -1,7 +1,7 @@
 """Evaluate the policies of a service role with a prefix, of its functions and of its operators.
 
 Every action that IAM knows for a type of resource is tried on foreign resources of that type. Whatever is allowed
-must be on the security page. tests/stack/permissions/test_prefix_role.py proves that the policies are sufficient.
+must be on the security page. tests/stack/permissions/test_service_roles.py proves that the policies are sufficient.
 """
 
 from __future__ import annotations

@@ -5,28 +5,36 @@ A rebuilt state must match the one that the function had stored.
 
 from __future__ import annotations
 
+import io
+import json
 from datetime import UTC, datetime
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import ClientError
 
 from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.model import log_keys
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.release_template import get_parameter_types
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.object_versions import (
     ObjectHistory,
     ObjectVersion,
     find_untrusted_ca_versions,
     parse_object_histories,
 )
+from etcd_resize_cli.repair.state_bucket import StateBucket
 from etcd_resize_cli.repair.state_rebuild import (
     InstanceAttributes,
     parse_certificate_serial,
     rebuild_member_record,
     rebuild_state,
 )
+from etcd_resize_cli.repair.state_repair import StoredState
 from etcd_resize_cli.repair.state_writer import StateWriter
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support.fakes import events
@@ -162,3 +170,85 @@ def get_identities(members: Any) -> list[Any]:
 def test_desired_member_round_trips_through_its_text_form() -> None:
     text = "etcd-1@10.0.0.5/i-0123456789abcdef0"
     assert str(DesiredMember.parse(text)) == text
+
+
+# Test that the repairs of the stored state overwrite nothing that has changed, and say what has failed.
+
+
+STACK = Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": "off"}, {"SnapshotsBucket": "bucket"})
+STATE_KEY, SETTINGS_KEY = "etcd/stacks/etcd/state.json", "etcd/stacks/etcd/settings.json"
+
+
+def create_stored_state(versions: dict[str, list[str]]) -> tuple[StoredState, Mock]:
+    """Return the stored state in a bucket that has these version IDs for each key, and the mock of S3."""
+    account, now = Mock(), datetime.now(UTC)
+    s3 = account.client("s3")
+    listed = [
+        {"Key": key, "VersionId": version, "ETag": f"etag-{version}", "LastModified": now}
+        for key, key_versions in versions.items()
+        for version in key_versions
+    ]
+    s3.get_paginator().paginate.return_value = [{"Versions": listed}]
+    s3.get_object.side_effect = lambda **_: {"Body": io.BytesIO(json.dumps({}).encode())}
+    stored_state = StoredState(account, STACK)
+    stored_state._cluster.desired_members = ()
+    stored_state._writer.valid_state_version_id = "old"
+    return stored_state, s3
+
+
+def test_state_is_written_only_if_it_is_unchanged_since_the_plan() -> None:
+    stored_state, s3 = create_stored_state({STATE_KEY: ["new", "old"], SETTINGS_KEY: ["only"]})
+    (repair,) = stored_state.plan_repairs()
+    s3.put_object.side_effect = ClientError({"Error": {"Code": "PreconditionFailed"}}, "PutObject")
+    with pytest.raises(CommandError, match=r"state\.json has changed in the meantime"):
+        repair.perform()
+    assert s3.put_object.call_args.kwargs["IfMatch"] == "etag-new"
+
+
+def test_missing_object_is_written_only_if_it_is_still_missing() -> None:
+    stored_state, s3 = create_stored_state({STATE_KEY: ["old"]})
+    assert len([*stored_state.plan_repairs()]) == 1
+    stored_state._objects.write_json(SETTINGS_KEY, {})
+    assert s3.put_object.call_args.kwargs["IfNoneMatch"] == "*"
+
+
+def test_failure_to_delete_an_untrusted_authority_is_not_called_an_undeletion(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stored_state, s3 = create_stored_state(
+        {STATE_KEY: ["old"], SETTINGS_KEY: ["only"], "etcd/pki/authority": ["a"]}
+    )
+    monkeypatch.setattr(stored_state.trust, "find_untrusted_ca_version_ids", lambda: ["a"])
+    errors: list[dict[str, Any]] = [{"Key": "etcd/pki/authority", "Code": "AccessDenied"}]
+    s3.delete_objects.return_value = {"Errors": errors}
+    (repair,) = stored_state.plan_repairs()
+    with pytest.raises(CommandError, match=r"^cannot delete a version of etcd/pki/authority: AccessDenied$"):
+        repair.perform()
+
+
+# Test that a repair does not mistake expired objects for deleted state.
+
+
+@pytest.mark.parametrize(
+    ("key", "is_undeleted"),
+    [
+        ("etcd/restore/write-check", False),
+        ("etcd/restore/0123-auto/snapshot.db", False),
+        ("etcd/stacks/restore/state.json", True),
+    ],
+)
+def test_temporary_objects_of_a_restore_are_not_undeleted(key: str, *, is_undeleted: bool) -> None:
+    stack = Stack("restore", "arn", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
+    assert StateBucket(Mock(), stack).should_undelete(ObjectHistory(key, is_deleted=True)) == is_undeleted
+
+
+@pytest.mark.parametrize("folder", [log_keys.REQUESTED_LOG_FOLDER, log_keys.SAVED_LOG_FOLDER])
+@pytest.mark.parametrize("cluster", ["etcd", "logs"])
+def test_logs_of_members_are_outside_the_objects_that_a_repair_examines(folder: str, cluster: str) -> None:
+    account = Mock()
+    list_versions = account.client("s3").get_paginator("list_object_versions").paginate
+    list_versions.return_value = []
+    stack = Stack("etcd", "arn", "UPDATE_COMPLETE", {"ClusterName": cluster}, {"SnapshotsBucket": "bucket"})
+    assert StateBucket(account, stack).object_histories == {}
+    key = log_keys.format_member_prefix(folder, cluster, f"{cluster}-1")
+    assert not key.startswith(list_versions.call_args.kwargs["Prefix"])

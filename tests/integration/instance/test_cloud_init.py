@@ -182,7 +182,7 @@ def joined(debian: str, net: Network, tmp_path: Path) -> Iterator[tuple[HostClus
 def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
     joined: tuple[HostCluster, containers.Container], tmp_path: Path
 ) -> None:
-    # test_lost_quorum.py runs the second block, which needs EC2.
+    # test_manual_changes.py runs the second block, which needs EC2.
     login_commands, _ = read_command_blocks("docs/incidents/manual-repair.md")["Log in to an instance"]
     cluster, machine = joined
     cluster.wait_for_status(lambda status: status.state == INSTALLING, "it installs")

@@ -14,7 +14,7 @@ from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_cli
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord
 from tests.support.fakes import events
-from tests.support.fakes.events import build_event, build_member_properties
+from tests.support.fakes.events import STATE_PREFIX, build_event, build_member_properties
 from tests.support.fakes.stack import FakeStack
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.77")
@@ -233,3 +233,21 @@ def test_image_that_needs_a_larger_volume_gets_it_with_a_warning() -> None:
     world.instances.image_size = 30
     assert "set VolumeSize=30" in world.send_settings_event(ImageId="ami-0fedcba9876543210")["Warnings"]
     assert world.send_member_event(world.allocate_identity("etcd-2"))["VolumeSize"] == "30"
+
+
+# Test a change of ``InstanceType`` with the function's real responses to ``Custom::EtcdMember``.
+
+
+@pytest.mark.parametrize("instance_type", ["t4g.large", "t4g.micro"])
+@pytest.mark.parametrize("replaced", [(1, 2, 3), (2,)])
+def test_members_can_be_replaced_by_another_instance_type(
+    instance_type: str, replaced: tuple[int, ...]
+) -> None:
+    """Old and new members are in the cluster together, so a rule that compares them must allow this."""
+    world = FakeStack()
+    world.resize(3)
+    world.resize(3, InstanceType=instance_type, **{f"Replace{number}": "green" for number in replaced})
+    types = [
+        member.launch_settings["InstanceType"] for member in world.bucket.read_state(STATE_PREFIX)[0].members
+    ]
+    assert sorted(types) == sorted([instance_type] * len(replaced) + ["t4g.small"] * (3 - len(replaced)))

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -13,14 +14,19 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.etcd.client import create_client
 from etcd_resize_cli.cloud import instance_power
 from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
 from etcd_resize_cli.cloud.stacks import fetch_processed_template
 from etcd_resize_cli.diagnosis.progress import select_pending_events
 from playground.client.local import Playground
+from playground.host import tools
 from playground.host.waiting import wait_until
+from playground.load.connections import Connections, NoResponseError
 from playground.load.world import World
 from playground.load.write_stream import WriteStream
+from playground.load.writer import KeySequence, find_lost_writes
+from playground.machines import images
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
@@ -222,3 +228,216 @@ def test_leftover_member_stack_does_not_block_deletion(
     instance_power.disable_instance_protection(playground.client("ec2"), [second.instance])
     desk.run_commands(["etcd-resize delete --yes"])
     assert (world.machines, world.exists) == ([], False)
+
+
+# Test which data clients see after ``etcd-resize restore`` and ``repair``, and that refusals change nothing.
+
+
+NewWorld = Callable[[Playground, str], World]
+
+EXAMPLE_SNAPSHOT_URI = "s3://<bucket>/etcd/snapshots/<name>.db"
+LOCK_KEY, SUBNET_KEY = b"k/locks/leader", b"k/subnets/10.1"
+LEASE_SUMMARY_MESSAGE = "Leases: 1 are revoked with their keys, 1 stay."
+
+
+@pytest.fixture(params=[images.BOOKWORM.etcd_version, *tools.SUPPORTED_ETCD_VERSIONS])
+def etcd_of(request: pytest.FixtureRequest, playground: Playground) -> dict[str, str]:
+    """Return the stack parameters that select each etcd version."""
+    if request.param not in playground.etcd_binaries:
+        pytest.skip(f"etcd {request.param} is not here: make etcd-versions")
+    if request.param == images.BOOKWORM.etcd_version:
+        subnets = ",".join(playground.nat_subnet_ids)  # Debian's package needs internet access.
+        return {
+            "ImageId": images.BOOKWORM.get_ssm_parameter_name(),
+            "EtcdVersion": "distribution",
+            "SubnetIds": subnets,
+        }
+    return {"EtcdVersion": playground.format_etcd_version_parameter(request.param)}
+
+
+def write_leased_keys(world: World) -> None:
+    """Write a lock with a short lease, and a data key with a long lease."""
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put(LOCK_KEY, "a", etcd.lease(300))
+        etcd.put(SUBNET_KEY, "a", etcd.lease(86_400))
+
+
+@contextmanager
+def poll_keys(world: World) -> Iterator[list[set[bytes]]]:
+    """Read from all members continuously during the block, and yield a list of the keys in each response."""
+    responses, done, urls = list[set[bytes]](), threading.Event(), world.endpoints
+
+    def poll() -> None:
+        with closing(Connections(world.client_bundle)) as connections:
+            while not done.wait(0.02):
+                for url in urls:
+                    with suppress(NoResponseError):
+                        responses.append({*connections.read(url, b"k", b"l", 0.5)})
+
+    with ThreadPoolExecutor(1) as pool:
+        poller = pool.submit(poll)
+        try:
+            yield responses
+        finally:
+            done.set()
+            poller.result()
+
+
+def find_final_snapshot(desk: DocShell) -> str:
+    return [word for word in desk.run_commands(["etcd-resize snapshot --list"]).split() if "/last-" in word][
+        -1
+    ]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
+    playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
+) -> None:
+    (restore_with_leases_commands,) = read_command_blocks("docs/incidents/after-recovery.md")["Leases"]
+    world = new_world(playground, f"locks{etcd_of['EtcdVersion'][2]}")
+    world.resize(3, **etcd_of)
+    desk = DocShell(world, tmp_path)
+    write_leased_keys(world)
+    (snapshot,) = desk.run_commands(["etcd-resize snapshot"]).split()
+    put_key(world, b"keen")
+    seeds = world.endpoints
+    with (
+        closing(WriteStream(lambda: seeds, world.client_bundle, "all")) as stream,
+        poll_keys(world) as responses,
+    ):
+        stream.start()
+        printed = desk.run_commands([f"etcd-resize restore {snapshot}"], answers=f"{world.stack}\n")
+        stream.stop()
+    preview = printed.partition("Type the name")[0]
+    assert LEASE_SUMMARY_MESSAGE in preview
+    assert "1          0  k/locks/\n" in preview
+    assert "0          1  k/subnets/\n" in preview
+    assert {frozenset(response) for response in responses} == {
+        frozenset({LOCK_KEY, SUBNET_KEY, b"keen"}),
+        frozenset({SUBNET_KEY}),
+    }
+    with closing(Connections(world.client_bundle)) as connections:
+        discarded_writes = find_lost_writes(
+            connections, seeds, KeySequence("all"), stream.ledger.acked_numbers
+        )
+    assert discarded_writes
+    last = find_final_snapshot(desk)
+
+    put_key(world, b"kept")
+    terminate_members(world, [1, 3])
+    printed = desk.run_commands(["etcd-resize repair --yes"])
+    assert f"the newest data:\n  the member {world.stack}-2, revision" in printed
+    assert read_test_keys(world) == {SUBNET_KEY, b"kept"}
+
+    desk.run_commands(restore_with_leases_commands, {EXAMPLE_SNAPSHOT_URI: last}, answers=f"{world.stack}\n")
+    assert read_test_keys(world) == {LOCK_KEY, SUBNET_KEY, b"keen"}
+    with closing(Connections(world.client_bundle)) as connections:
+        assert find_lost_writes(connections, world.endpoints, KeySequence("all"), discarded_writes) == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("newest", ["snapshot", "member"])
+def test_repair_uses_the_newest_data_and_revokes_its_locks(
+    newest: str, playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
+) -> None:
+    """The only surviving member was down while the others kept accepting writes."""
+    world = new_world(playground, f"{newest}{etcd_of['EtcdVersion'][2]}")
+    world.resize(3, **etcd_of)
+    desk = DocShell(world, tmp_path)
+    desk.run_commands(["etcd-resize snapshot"])
+    write_leased_keys(world)
+    playground.invoke_function(world.stack, "Watch/ClusterHealth")
+    assert read_test_keys(world) == {LOCK_KEY, SUBNET_KEY}
+    playground.restart(world.get_machine(3))  # The restart commits all applied entries to its database.
+    world.wait_for_healthy_voters(3)
+    world.kill(3)
+    wait_until(
+        lambda: not world.has_healthy_voters(3) and world.read_cluster_view().has_quorum, "two members go on"
+    )
+    put_key(world, b"keen")
+    if newest == "snapshot":
+        desk.run_commands(["etcd-resize snapshot"])
+    terminate_members(world, [1, 2])
+    printed = desk.run_commands(["etcd-resize repair"], answers=f"{world.stack}\n")
+    preview = printed.partition("Type the name")[0]
+    other = {"snapshot": "member", "member": "snapshot"}[newest]
+    assert f"the newest data:\n  the {newest} " in preview
+    assert f"\n  not the {other} " in preview
+    assert LEASE_SUMMARY_MESSAGE in preview
+    assert " UTC may be lost." in preview
+    assert "is fine: 3 of 3" in printed
+    assert read_test_keys(world) == {SUBNET_KEY, *([b"keen"] if newest == "snapshot" else [])}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_new_stack_starts_without_the_locks_of_its_snapshot(
+    playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
+) -> None:
+    old, new, other = (
+        new_world(playground, f"{name}{etcd_of['EtcdVersion'][2]}") for name in ("was", "is", "too")
+    )
+    old.resize(1, **etcd_of)
+    write_leased_keys(old)
+    (snapshot,) = DocShell(old, tmp_path / "old").run_commands(["etcd-resize snapshot"]).split()
+    parameters = {
+        **playground.get_required_parameters(),
+        **new.timeout_parameters,
+        **etcd_of,
+        "ClusterName": new.stack,
+        "ClusterSize": "1",
+    }
+    arguments = " ".join(f"{name}={value}" for name, value in parameters.items())
+    assert LEASE_SUMMARY_MESSAGE in DocShell(new, tmp_path / "new").run_commands(
+        [f"etcd-resize restore {snapshot} {arguments}"]
+    )
+    assert read_test_keys(new) == {SUBNET_KEY}
+    other.resize(1, RestoreFrom=snapshot, RestoreLeases="revoke", **etcd_of)
+    assert read_test_keys(other) == set()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_refused_commands_change_nothing(playground: Playground, new_world: NewWorld, tmp_path: Path) -> None:
+    world = new_world(playground, "refuses")
+    world.resize(2)
+    desk, s3 = DocShell(world, tmp_path), playground.client("s3")
+    bucket = playground.get_outputs("refuses")["SnapshotsBucket"]
+    (snapshot,) = desk.run_commands(["etcd-resize snapshot"]).split()
+    put_key(world, b"kept")
+    s3.put_object(Bucket=bucket, Key="damaged.db", Body=b"-" * 4128)
+
+    def read_stored_state() -> list[object]:
+        objects = (f"refuses/stacks/refuses/{name}.json" for name in ("state", "settings"))
+        return [json.load(s3.get_object(Bucket=bucket, Key=key)["Body"]) for key in objects]
+
+    before, members = read_stored_state(), world.describe_members_by_id()
+    for command, message in {
+        f"restore s3://{bucket}/damaged.db": "not a snapshot of etcd",
+        f"restore s3://{bucket}/none.db": "cannot read",
+        f"restore s3://{bucket}/": "name one snapshot",
+        f"restore {snapshot} ClusterSize=1": "a restore keeps its parameters",
+        "restart refuses-9": "refuses-9",
+        "delete --without-snapshot": "whose deletion has failed",
+    }.items():
+        printed = desk.run_commands([f"! etcd-resize {command}"], answers="refuses\n")
+        assert (message in printed, "Type the name" in printed) == (True, False), printed
+    for command in (f"restore {snapshot}", "delete"):
+        printed = desk.run_commands([f"! etcd-resize {command}"], answers="no\n")
+        assert "Type the name" in printed
+    assert "No client is stopped" in printed
+    assert read_stored_state() == before
+
+    if playground.kind != "process":
+        return
+    for machine in world.machines:
+        curl = machine.folder / "bin/curl"
+        curl.write_text("#!/bin/sh\necho 'curl: (28) Connection timed out' >&2\nexit 28\n")
+        curl.chmod(0o755)
+    printed = desk.run_commands([f"! etcd-resize restore {snapshot} --yes"])
+    assert "the cluster is unchanged: cannot take the last snapshot" in printed
+    assert (world.describe_members_by_id(), read_test_keys(world)) == (members, {b"kept"})
+    assert "is fine: 2 of 2" in desk.run_commands(["etcd-resize status"])
+    world.resize(3)

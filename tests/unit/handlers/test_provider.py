@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 from dataclasses import dataclass, field
 from typing import Any
@@ -196,3 +198,13 @@ def test_long_reason_reaches_cloudformation_with_its_beginning_and_its_remedy(
     aws.run(build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)))
     assert len(str(refusal)) > 256, "crhelper would cut it"
     assert aws.responses[0]["Reason"] == str(refusal)
+
+
+# Test which modules the provider imports before the first event, because they slow down every cold start.
+
+
+def test_modules_for_rare_events_are_imported_lazily() -> None:
+    command = [sys.executable, "-c", "import sys, etcd_resize.handlers.provider; print(*sys.modules)"]
+    loaded = set(subprocess.run(command, check=True, capture_output=True, text=True).stdout.split())
+    assert {"boto3", "crhelper", "etcd_resize.instance.userdata"} <= loaded
+    assert loaded.isdisjoint({"cryptography", "email.generator", "etcd3", "grpc", "yaml"})

@@ -1,4 +1,4 @@
-"""Test the network resources that the stacks of a VPC share, and those that an update from an old release keeps."""
+"""Test the VPC of a cluster, and the resources that its stacks share."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ from etcd_resize.planning.vpc import STACK_TAG_PREFIX
 from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(900)]
+
+# Test the network resources that the stacks of a VPC share, and those that an update from an old release keeps.
 
 
 def list_public_address_flags(world: World) -> list[bool]:
@@ -121,3 +124,71 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     assert (world.fingerprint_machines(), list_public_address_flags(world)) == (before, [True])
     (endpoint,) = [endpoint for endpoint in playground._list_vpc_endpoints() if endpoint["RouteTableIds"]]
     assert endpoint["RouteTableIds"] == [playground.route_table_id]
+
+
+# Test a cluster in the VPC that network.yaml creates, using the parameters that the network stack outputs.
+
+
+def assert_another_vpc_is_refused(world: World, vpc: str) -> None:
+    """Deploy the default VPC with sam, and check that nothing was replaced or moved before the refusal."""
+    playground, seen = world.playground, len(world.journal_records)
+    default = {name: playground.get_required_parameters()[name] for name in ("VpcId", "SubnetIds")}
+    refused = world.deploy(1, **default)
+    assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert refused.reason.startswith("VpcId cannot be changed")
+    assert f"set VpcId={vpc} " in refused.reason
+    touched = {record["logical"] for record in world.journal_records[seen:] if record["kind"] == "resource"}
+    assert not touched & {"ProviderSecurityGroup", "MemberSecurityGroup", "Inside", "Member1"}
+
+
+@pytest.mark.timeout(300)
+def test_a_cluster_runs_in_a_vpc_of_network_yaml(
+    playground: Playground, new_world: Callable[[Playground, str], World]
+) -> None:
+    deployment = playground.deploy("network", {}, template=ROOT / "network.yaml")
+    assert deployment.ok, deployment.reason
+    printed = dict(
+        assignment.split("=") for assignment in playground.get_outputs("network")["Parameters"].split()
+    )
+    world = new_world(playground, "apart")
+    world.resize(1, **printed)
+    assert_another_vpc_is_refused(world, printed["VpcId"])
+    world.resize(2)
+    world.delete()
+    assert playground.delete_stack("network").ok
+
+
+# Test clients in another VPC.
+
+
+@pytest.mark.timeout(300)
+def test_update_keeps_dns_and_client_access_for_another_vpc(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    (other_vpc_commands,) = read_command_blocks("docs/guides/networks.md")["Clients in another VPC"]
+    ec2, route53 = playground.client("ec2"), playground.client("route53")
+    world = new_world(playground, "peered")
+    world.resize(1)
+    outputs = playground.get_outputs("peered")
+    zone, group = outputs["HostedZoneId"], outputs["MemberSecurityGroupId"]
+    other = ec2.create_vpc(CidrBlock="10.1.0.0/16")["Vpc"]["VpcId"]
+    examples = {
+        "ZONE": zone,
+        "GROUP": group,
+        "eu-central-1": playground.region,
+        "vpc-0fedcba9876543210": other,
+    }
+    DocShell(world, tmp_path / "desk").run_commands(other_vpc_commands, examples)
+
+    # A new tag updates the hosted zone, and a new CIDR range updates the security group.
+    tags = [{"Key": "team", "Value": "orders"}]
+    playground.start_stack_update("peered", {"ClusterSize": "2", "ClientCidr": "127.0.0.0/8"}, Tags=tags)
+    assert world.wait_for_stack_operation() == "UPDATE_COMPLETE", world.failure_reason
+
+    assert playground.get_outputs("peered")["HostedZoneId"] == zone
+    assert {vpc["VPCId"] for vpc in route53.get_hosted_zone(Id=zone)["VPCs"]} == {playground.vpc_id, other}
+    rules = ec2.describe_security_groups(GroupIds=[group])["SecurityGroups"][0]["IpPermissions"]
+    ranges = {cidr["CidrIp"] for rule in rules if rule["FromPort"] == 2379 for cidr in rule["IpRanges"]}
+    assert ranges == {"127.0.0.0/8", "10.1.0.0/16"}
+    world.delete()
+    ec2.delete_vpc(VpcId=other)

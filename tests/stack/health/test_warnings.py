@@ -1,10 +1,10 @@
-"""Test on booted machines that ``status`` names trouble from load, and that its advice ends the trouble."""
+"""Test the alarms and the warnings of a cluster that still works."""
 
 from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,10 +12,42 @@ import pytest
 
 from playground.client.local import Playground
 from playground.host import control_groups
+from playground.load.world import World
 from tests.support.checkout.doc_pages import read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.on_call import OnCallSession, fill_database
 
-pytestmark = [pytest.mark.stack, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
+
+# Test how CloudWatch evaluates the alarms of a new stack, behind company DNS that lacks the stack's names.
+
+
+def test_no_alarm_fires_for_a_new_stack_until_the_health_check_stops_reporting(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world, cloudwatch = new_world(playground, "quiet"), playground.client("cloudwatch")
+
+    def list_firing_alarms() -> list[str]:
+        alarms = cloudwatch.describe_alarms(AlarmNamePrefix="quiet-Watch-")["MetricAlarms"]
+        return [alarm["AlarmName"].split("-")[3] for alarm in alarms if alarm["StateValue"] == "ALARM"]
+
+    with world.inject_fault("alarms"), world.inject_fault("company-dns", "on"):
+        world.resize(1)
+        assert list_firing_alarms() == []
+        history = cloudwatch.describe_alarm_history()["AlarmHistoryItems"]
+        changes = {entry["HistorySummary"].split()[-1] for entry in history if "quiet-" in entry["AlarmName"]}
+        assert changes - {"INSUFFICIENT_DATA"} == {"OK"}
+        assert playground.get_outputs("quiet")["ClientEndpoints"] == world.endpoints[0], (
+            "an address, and no name"
+        )
+        commands = ['eval "$(etcd-resize connect)"', "etcdctl put key value", "etcd-resize status"]
+        assert "quiet is fine" in DocShell(world, tmp_path).run_commands(commands)
+    with world.inject_fault("alarms", "660"):
+        assert list_firing_alarms() == ["HealthSilentAlarm"]
+
+
+# Test on booted machines that ``status`` names trouble from load, and that its advice ends the trouble.
+
 
 FROZEN_SECONDS, THAWED_SECONDS = 0.57, 0.03
 
@@ -29,6 +61,7 @@ def night(
     session.world.tear_down()
 
 
+@pytest.mark.timeout(900)
 def test_history_that_fills_the_quota_is_compacted_and_then_shortened(night: OnCallSession) -> None:
     (compact_command,) = read_commands_inline("docs/incidents/database-full.md", "etcd-resize defragment")
     fill_database(night, key_count=1)
@@ -39,6 +72,7 @@ def test_history_that_fills_the_quota_is_compacted_and_then_shortened(night: OnC
     assert night.run_status().startswith("night is fine")
 
 
+@pytest.mark.timeout(900)
 def test_starved_leader_is_named_and_replaced(night: OnCallSession) -> None:
     leader, has_ended = night.world.read_cluster_view().leader, threading.Event()
     assert leader

@@ -1,11 +1,13 @@
-"""Test the command behind ``make demo`` on a real deployment, but with fewer sizes."""
+"""Test the playground and its demo as a user runs them."""
 
 from __future__ import annotations
 
 import json
+import os
 import socket
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from rich.console import Console
@@ -13,13 +15,14 @@ from rich.console import Console
 from playground.client.local import Playground
 from playground.demo import __main__ as demo
 from playground.demo import adopt
+from playground.load.world import World
+from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
 
-pytestmark = [
-    pytest.mark.stack,
-    pytest.mark.timeout(300),
-    pytest.mark.usefixtures("own_signals"),
-]
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
+
+# Test the command behind ``make demo`` on a real deployment, but with fewer sizes.
 
 
 class SharedPlayground:
@@ -44,6 +47,7 @@ class SharedPlayground:
         pass
 
 
+@pytest.mark.usefixtures("own_signals")
 @pytest.mark.ci
 def test_demo_succeeds_on_a_real_deployment_behind_a_proxy(
     playground: Playground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -64,6 +68,7 @@ def test_demo_succeeds_on_a_real_deployment_behind_a_proxy(
     assert result["writes"]["acked"] > 0
 
 
+@pytest.mark.usefixtures("own_signals")
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_adoption_demo_loses_no_write(tmp_path: Path) -> None:
@@ -73,3 +78,34 @@ def test_adoption_demo_loses_no_write(tmp_path: Path) -> None:
     )
     assert adopt.run_demo(options, Console()) == 0
     assert json.loads(result.read_text())["writes"]["acked"] > 0
+
+
+# Test the playground as on a user's computer: in a folder whose name has a space, and behind a proxy.
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_a_cluster_starts_in_a_folder_with_a_space_and_behind_a_proxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real, etcd, folder = dict(os.environ), require_etcd(), tmp_path / "my clone" / "playground"
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        for name in ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        for name in ("NO_PROXY", "no_proxy"):
+            monkeypatch.setenv(name, "example.org")
+        with Playground(folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=etcd) as playground:
+            # The fake proxy cannot reach a package index.
+            with patch.dict(os.environ, real, clear=True):
+                playground.build()
+            playground.package()
+            world = World(playground, "spaced")
+            world.resize(1)
+            printed = DocShell(world, tmp_path / "desk").run_commands(
+                ['eval "$(etcd-resize connect)"', "etcdctl put a b"]
+            )
+            assert "OK" in printed
+        proxy.settimeout(0)
+        with pytest.raises(BlockingIOError):
+            proxy.accept()
+    assert [path.name for path in tmp_path.iterdir() if path.name.startswith("my")] == ["my clone"]
