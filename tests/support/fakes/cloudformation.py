@@ -1,7 +1,7 @@
 """Simulate CloudFormation for the stack ``etcd``: send the events in order, and roll back after an error.
 
-``tests/stack/resize/test_contract.py`` runs the same tests against this fake and the playground, so that both behave the
-same.
+``tests/stack/resize/test_contract.py`` runs the same tests against this fake and the playground, so that both behave
+the same.
 """
 
 from __future__ import annotations

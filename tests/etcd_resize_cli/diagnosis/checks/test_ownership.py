@@ -1,4 +1,4 @@
-"""Test the advice for a cluster that its stack has disowned. ``tests/stack/deployment/test_redeployment.py`` follows it."""
+"""Test the advice for a cluster that its stack has disowned. The stack tests in ``test_redeployment.py`` follow it."""
 
 from __future__ import annotations
 
