@@ -40,6 +40,8 @@ CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
 VOTER_RESOURCE_TYPE = "Custom::EtcdVoter"
 """A resource type of release 0.2. Its member has already left when CloudFormation deletes it, so the Delete does
 nothing."""
+_SERVICE_PROPERTIES = frozenset({"ServiceToken", "ServiceTimeout"})
+"""The properties that CloudFormation itself defines for each custom resource."""
 
 
 @dataclass(frozen=True)
@@ -182,6 +184,8 @@ class Request:
     an older release."""
     previous_members: tuple[DesiredMember, ...] = ()
     """The members in the ``OldResourceProperties`` of an Update. The cleanup terminates those that are not desired."""
+    previous_goal: str = ""
+    """The ``goal`` of the event that has asked for the ``OldResourceProperties`` of an Update."""
 
     @property
     def physical_id(self) -> str:
@@ -229,7 +233,9 @@ class Request:
     @property
     def goal(self) -> str:
         """Return what the event asks for, in a short form that is the same for the events of a repeated update."""
-        return self.deletion_goal if self.action == "Delete" else hash_properties(self.raw_properties)
+        if self.action == "Delete":
+            return self.deletion_goal
+        return _compute_goal(self.resource_type, self.raw_properties)
 
     @property
     def deletion_goal(self) -> str:
@@ -288,7 +294,7 @@ def parse_properties(resource_type: str, raw: object) -> Properties:
         else RESOURCE_SCHEMAS[resource_type]
     )
     raw_values = {name: value for name, value in PROPERTY_DEFAULTS.items() if name in parsers}
-    raw_values |= {key: value for key, value in raw.items() if key not in {"ServiceToken", "ServiceTimeout"}}
+    raw_values |= {key: value for key, value in raw.items() if key not in _SERVICE_PROPERTIES}
     problems = []
     if missing := [name for name in parsers if name not in raw_values]:
         problems.append(f"missing: {', '.join(missing)}")
@@ -622,7 +628,7 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         raise InvalidRequest(
             f"{VOTER_RESOURCE_TYPE} belongs to release 0.2: update the whole template, not only the function"
         )
-    raw = event.get("ResourceProperties")
+    raw, old = event.get("ResourceProperties"), event.get("OldResourceProperties")
     # The properties of a Delete are not validated, because they may come from an older release.
     return Request(
         action=action,
@@ -634,8 +640,22 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         response_url=event["ResponseURL"],
         properties=None if action == "Delete" else parse_properties(resource_type, raw),
         raw_properties=omit_default_properties(raw) if isinstance(raw, Mapping) else (),
-        previous_members=_parse_previous_members(event.get("OldResourceProperties")),
+        previous_members=_parse_previous_members(old),
+        previous_goal=_compute_goal(resource_type, omit_default_properties(old))
+        if isinstance(old, Mapping)
+        else "",
     )
+
+
+def _compute_goal(resource_type: str, properties: tuple[tuple[str, Any], ...]) -> str:
+    """Return the goal of a Create or an Update. That of the settings is their digest.
+
+    AWS does not promise that ``OldResourceProperties`` includes CloudFormation's own properties, so the goal of any
+    other resource ignores them.
+    """
+    if resource_type != SETTINGS_RESOURCE_TYPE:
+        properties = tuple(pair for pair in properties if pair[0] not in _SERVICE_PROPERTIES)
+    return hash_properties(properties)
 
 
 def _parse_previous_members(raw: object) -> tuple[DesiredMember, ...]:

@@ -13,13 +13,16 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from dataclasses import replace
 
 from etcd_resize.cloudformation.request import ClusterProperties, Request, hash_properties
 from etcd_resize.engine.rollback import fetch_stack_status
 from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import MAX_PAST_EVENTS
 from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
-from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, State, StoredSettings
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, LockRecord, State, StoredSettings
 
 STALE_STATUS_SECONDS = 45.0
 """How long the evidence against an event must last. DescribeStacks is eventually consistent, and users have seen a
@@ -57,14 +60,56 @@ def check_event_is_still_awaited(services: Services, request: Request, state: St
         services.clock.sleep(POLL_INTERVAL_SECONDS)
 
 
-def admit_cluster_event(services: Services, request: Request, state: State) -> str:
-    """Check that an event of ``Custom::EtcdCluster`` is still awaited, and return its ``settings_event_id``."""
+def admit_cluster_event(services: Services, request: Request, state: State, lock: LockRecord) -> LockRecord:
+    """Check that an event of ``Custom::EtcdCluster`` is still awaited, and add the evidence to its ``lock``."""
     check_event_is_still_awaited(services, request, state)
-    if isinstance(request.properties, ClusterProperties):
-        stored = services.state_store.read_settings(request.prefix)
-        if stored and hash_properties(stored.properties) == request.properties.digest:
-            return stored.lock.event_id
-    return ""
+    properties, stored = request.properties, services.state_store.read_settings(request.prefix)
+    if not isinstance(properties, ClusterProperties) or not stored:
+        return replace(lock, settings_event_id="")
+    if request.goal in state.lock.undone_goals and not _may_be_requested_again(properties, stored, state):
+        raise Refused("the update of this event has been rolled back", "deploy again")
+    if lock.attempt == 1:
+        lock = replace(lock, undone_goals=_list_undone_goals(request, properties, state))
+    has_stored_settings = hash_properties(stored.properties) == properties.digest
+    return replace(lock, settings_event_id=stored.lock.event_id if has_stored_settings else "")
+
+
+def _list_undone_goals(request: Request, properties: ClusterProperties, state: State) -> tuple[str, ...]:
+    """Return the goals of the unfinished updates that this event, or an earlier one with its goal, has rolled back.
+
+    An event that asks for what the cluster already has is such a rollback, and its ``OldResourceProperties`` name the
+    update. Unlike the stack's status, that evidence cannot be outdated.
+    """
+    has_same_goal = request.goal == state.lock.goal
+    has_same_members = state.reconciled_member_lists[:1] == (tuple(map(str, properties.members)),)
+    if not (has_same_goal or (has_same_members and properties.digest == state.digest)):
+        return ()
+    goals = (request.previous_goal, *(state.lock.undone_goals if has_same_goal else ()))
+    return tuple(goal for goal in dict.fromkeys(goals) if goal not in {"", request.goal})[:MAX_PAST_EVENTS]
+
+
+def _may_be_requested_again(properties: ClusterProperties, stored: StoredSettings, state: State) -> bool:
+    """Return whether CloudFormation may be asking again for properties that it has rolled back.
+
+    A repeated update launches its own instances, because the cleanup terminates those of the first. It also stores its
+    settings again, although a late event may have overwritten them since.
+    """
+    if _list_new_members(properties, state):
+        return False
+    if not state.lock.settings_event_id:  # The template may pass a constant instead of the digest.
+        return True
+    has_new_settings = stored.lock.event_id != state.lock.settings_event_id
+    return properties.digest == hash_properties(stored.properties) or (
+        has_new_settings and properties.digest == hash_properties(stored.previous_properties)
+    )
+
+
+def _list_new_members(properties: ClusterProperties, state: State) -> list[DesiredMember]:
+    """Return the desired members that the cluster has not had. There are none before its first reconciliation."""
+    if not state.reconciled_member_lists:
+        return []
+    known_entries = {str(managed.desired) for managed in state.members}.union(*state.reconciled_member_lists)
+    return [desired for desired in properties.members if str(desired) not in known_entries]
 
 
 def _find_evidence_of_lateness(
@@ -195,14 +240,9 @@ def _find_terminated_new_instance(
     That is so after the cleanup of the event's rollback. Nothing else tells the event from that of a repeated growth or
     replacement, which has the same settings.
     """
-    known_entries = {str(managed.desired) for managed in state.members}.union(*state.reconciled_member_lists)
-    for desired in properties.members:
+    for desired in _list_new_members(properties, state):
         with suppress(Refused):  # Without an answer of EC2, the event cannot be judged.
-            if (
-                state.reconciled_member_lists
-                and str(desired) not in known_entries
-                and services.instances.get_state_and_scheduled_stop(desired.instance).state == TERMINATED
-            ):
+            if services.instances.get_state_and_scheduled_stop(desired.instance).state == TERMINATED:
                 text = f"{desired.name} should run on {desired.instance}, which is terminated"
                 return Refused(text, "deploy again")
     return None

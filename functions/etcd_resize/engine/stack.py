@@ -31,8 +31,8 @@ from etcd_resize.model.specs import ArchiveChecksums
 from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.health.trends import add_planned_restarts
 
-Admission: TypeAlias = Callable[[State], str]
-"""Raises Overtaken if an event has come too late, and otherwise returns ``LockRecord.settings_event_id`` for it."""
+Admission: TypeAlias = Callable[[State, LockRecord], LockRecord]
+"""Raises an error if an event has come too late, and otherwise adds the evidence against other events to its lock."""
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ class Stack:
         names = {"state.json": version, "settings.json": stored}
         raise Missing(*(f"{self.prefix}/{name}" for name, exists in names.items() if not exists))
 
-    def acquire_lock(self, request: Request, admit: Admission = lambda _: "") -> Lock:
+    def acquire_lock(self, request: Request, admit: Admission = lambda _, lock: lock) -> Lock:
         """Take the cluster's lock over from any earlier event, and return it.
 
         Raises Overtaken if this event has already lost the lock to a later one. See ``Lock``.
@@ -324,8 +324,7 @@ class Lock:
             # The state belongs to an earlier stack with this name.
             if state.stack_id not in {"", request.stack_id}:
                 state = State(lock=state.lock, members=state.members)
-            lock = build_next_lock_record(state.lock, request, get_time())
-            lock = replace(lock, settings_event_id=admit(state))
+            lock = admit(state, build_next_lock_record(state.lock, request, get_time()))
             if lock.attempt == 1:  # The admission can take a while, which must not count against a timeout.
                 lock = replace(lock, started_at=get_time())
             previous_event_ended = state.settled or state.lock.ended

@@ -202,6 +202,8 @@ class LockRecord:
     """What the event asks for, as in ``Request.goal``. The events of a repeated update have the same goal."""
     settings_event_id: str = ""
     """The event that held the lock of the settings when this one arrived, if this one has their digest."""
+    undone_goals: tuple[str, ...] = ()
+    """The goals of the updates that were rolled back to ``goal`` before they had finished, newest first."""
 
 
 RecoveryPhase = Literal[
@@ -323,7 +325,7 @@ class State:
     """The member that bootstraps the cluster, as a serialized ``DesiredMember``. It is stored before the command is
     sent, so that two members can never both bootstrap."""
     reconciled_member_lists: tuple[tuple[str, ...], ...] = ()
-    """The desired members of the last successful reconciliation, followed by those of the one before."""
+    """The desired members of the last successful reconciliation, followed by those of an earlier one."""
     response: tuple[tuple[str, str], ...] = ()
     """The response of the last successful reconciliation."""
     settled: bool = False
@@ -412,10 +414,18 @@ class State:
         recovery = replace(self.recovery, phase=phase) if self.recovery.phase else self.recovery
         return replace(self, cluster_id=cluster_id, recovery=recovery, checkpoint=None)
 
-    def with_reconciled_members(self, members: Iterable[DesiredMember]) -> State:
-        """Return a copy of the state in which these are the desired members of the last reconciliation."""
-        entries = tuple(map(str, members))
-        earlier = (other for other in self.reconciled_member_lists if other != entries)
+    def with_reconciled_members(
+        self, members: Iterable[DesiredMember], previous_members: Iterable[DesiredMember] = ()
+    ) -> State:
+        """Return a copy of the state in which these are the desired members of the last reconciliation.
+
+        A rollback would return to ``previous_members``, so they are not forgotten. They differ from the members of the
+        last reconciliation if the user has skipped ``Cluster`` in a rollback.
+        """
+        entries, previous = tuple(map(str, members)), tuple(map(str, previous_members))
+        earlier = [other for other in self.reconciled_member_lists if other != entries]
+        if previous in earlier:
+            earlier = [previous]
         return replace(self, reconciled_member_lists=(entries, *earlier)[:2])
 
     def with_member(self, member: ManagedMember) -> State:

@@ -232,9 +232,16 @@ def select_names_to_delete(member: MemberNames, states: Sequence[State]) -> list
     The records therefore stay while one of the ``states`` counts the member as a possible voter in this domain, and
     ``Custom::EtcdCluster`` deletes them later. It has no permission for an earlier zone, so such records are deleted
     here once their domain is abandoned.
+
+    Only the deletion of an abandoned member's resource proves that the stack has left that domain. A late event can
+    make the state abandon the current one, in which a rollback may then delete a member that has never joined.
     """
     kept = list_names_of_possible_voters(states)
     abandoned = (
-        names for state in states for names in state.abandoned_dns_names if names.place == member.place
+        names
+        for state in states
+        if member in state.abandoned_dns_names
+        for names in state.abandoned_dns_names
+        if names.place == member.place
     )
     return [names for names in (member, *abandoned) if names not in kept]

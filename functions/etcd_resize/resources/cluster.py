@@ -219,7 +219,7 @@ def _record_reconciliation(executor: StepExecutor, view: ClusterView) -> None:
     state = executor.stack.state
     executor.stack.lock.write_state(
         replace(
-            state.with_reconciled_members(executor.desired_members),
+            state.with_reconciled_members(executor.desired_members, executor.request.previous_members),
             recovery=features.forget_terminated_instances(executor.stack),
             members=tuple(
                 managed for managed in state.members if view.find_member_by_url(managed.identity.peer_url)

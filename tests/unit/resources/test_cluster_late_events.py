@@ -54,6 +54,11 @@ def build_cluster_event(world: FakeStack, members: list[str], **changes: str) ->
     return events.build_event("Update", CLUSTER_RESOURCE_TYPE, properties, physical_id="etcd/cluster")
 
 
+def with_old_properties(event: Event, earlier: Event) -> Event:
+    """Return the event as CloudFormation sends it after the ``earlier`` one."""
+    return {**event, "OldResourceProperties": earlier["ResourceProperties"]}
+
+
 def deliver(world: FakeStack, event: Event) -> Attributes:
     """Pass an event to the function, whatever the stack's status is."""
     return provider.dispatch_request(world.create_services(), parse_request(event), world.budget)
@@ -148,6 +153,73 @@ def test_cancelled_shrink_removes_no_member_if_its_rollback_saw_an_outdated_stat
     with pytest.raises(Overtaken):
         deliver(world, late)
     assert len(world.etcd.voters) == 3
+
+
+def cancel_shrink_under_outdated_status(world: FakeStack) -> Event:
+    """Roll a shrink back while the status is still that of the update, and return its delayed event for ``Cluster``."""
+    set_status(world, UPDATE_STATUS)
+    late = begin_shrink(world)[0]
+    world.send_settings_event(ClusterSize="3")
+    deliver(world, with_old_properties(build_cluster_event(world, world.member_entries), late))
+    return late
+
+
+@pytest.mark.parametrize("has_another_rollback", [False, True], ids=["one rollback", "two rollbacks"])
+def test_shrink_that_a_rollback_has_named_removes_no_member(*, has_another_rollback: bool) -> None:
+    """The shrink returns to the earlier members and settings, so it could pass for a rollback."""
+    world = FakeStack()
+    world.resize(1)
+    world.resize(3)
+    late = cancel_shrink_under_outdated_status(world)
+    if has_another_rollback:
+        other = build_cluster_event(world, world.member_entries[:2])
+        deliver(world, with_old_properties(build_cluster_event(world, world.member_entries), other))
+    set_status(world, ROLLBACK_STATUS)
+    state = world.stack().state
+    with pytest.raises(Refused, match="has been rolled back"):
+        deliver(world, late)
+    assert (len(world.etcd.voters), world.stack().state) == (3, state)
+
+
+def test_shrink_that_a_rollback_has_named_removes_no_member_in_the_next_update(world: FakeStack) -> None:
+    late = cancel_shrink_under_outdated_status(world)
+    begin_growth(world)
+    with pytest.raises(Refused, match="has been rolled back"):
+        deliver(world, late)
+    assert world.etcd.history == []
+
+
+@pytest.mark.parametrize("late_size", ["1", "4"], ids=["own settings", "late settings"])
+def test_shrink_that_a_rollback_has_named_can_be_repeated(world: FakeStack, late_size: str) -> None:
+    cancel_shrink_under_outdated_status(world)
+    repeated = begin_shrink(world)[0]
+    deliver(world, build_settings_event(world, ClusterSize=late_size))
+    deliver(world, repeated)
+    assert world.list_member_names() == ["etcd-1"]
+
+
+def test_shrink_with_a_constant_digest_can_be_repeated(world: FakeStack) -> None:
+    set_status(world, UPDATE_STATUS)
+    members, digest = world.member_entries, "0" * 16
+    deliver(world, build_cluster_event(world, members, SettingsDigest=digest))
+    shrink = build_cluster_event(world, members[:1], SettingsDigest=digest)
+    deliver(world, with_old_properties(build_cluster_event(world, members, SettingsDigest=digest), shrink))
+    deliver(world, shrink)
+    assert world.list_member_names() == ["etcd-1"]
+
+
+def test_move_to_another_subnet_is_rolled_back_after_a_rollback_has_skipped_the_cluster(
+    world: FakeStack,
+) -> None:
+    members = world.member_entries
+    rollback = build_cluster_event(world, members)
+    world.reconcile([*members, world.create_member(4)])  # The user skips the rollback of this update.
+    move = build_cluster_event(world, [*members[:2], world.create_member(3, members)])
+    set_status(world, UPDATE_STATUS)
+    deliver(world, with_old_properties(move, rollback))
+    set_status(world, ROLLBACK_STATUS)
+    deliver(world, with_old_properties(rollback, move))
+    assert [str(managed.desired) for managed in world.stack().state.members] == members
 
 
 def test_late_return_to_the_earlier_settings_does_not_drop_later_events(world: FakeStack) -> None:
@@ -346,7 +418,8 @@ def test_rollback_of_the_settings_survives_an_outdated_status_without_a_quorum(
 
 def test_rollback_is_handled_although_that_of_the_settings_was_skipped(world: FakeStack) -> None:
     rollback = build_cluster_event(world, world.member_entries)
-    world.reconcile(begin_growth(world))
+    members = begin_growth(world)
+    deliver(world, with_old_properties(build_cluster_event(world, members), rollback))
     set_status(world, ROLLBACK_STATUS)
     deliver(world, rollback)
     assert len(world.etcd.voters) == 3

@@ -21,7 +21,14 @@ from tests.support.fakes.resize_state_machine import INITIAL_PARAMETERS, ResizeS
 from tests.support.fakes.updates import checks, deployment, generation
 from tests.support.fakes.updates.__main__ import main
 from tests.support.fakes.updates.deployment import At
-from tests.support.fakes.updates.incidents import Cancel, DeliverAgain, DeliverLate, LoseResponse, RunSchedule
+from tests.support.fakes.updates.incidents import (
+    Cancel,
+    DeliverAgain,
+    DeliverLate,
+    LoseResponse,
+    OutdatedStatus,
+    RunSchedule,
+)
 from tests.support.fakes.updates.shrinking import shrink_failure
 
 SEQUENCES_PER_TEST = 25
@@ -133,6 +140,40 @@ def test_late_settings_of_a_cancelled_update_do_not_change_the_certificates(
     assert not machine.update_stack({"ClusterSize": "2"})
 
 
+def test_late_move_to_another_subnet_adds_no_member_that_the_cleanup_terminates() -> None:
+    machine = create_machine(ProtectMachines="false")
+    machine.world.etcd.history.clear()
+    incidents = [At("Cluster", OutdatedStatus()), At("Cluster", Cancel()), At("cleanup", DeliverLate())]
+    machine.update_stack({"SubnetIds": "subnet-d,subnet-b,subnet-c"}, incidents)
+    assert machine.world.etcd.history == []
+
+
+def test_late_change_of_the_domain_does_not_move_the_names() -> None:
+    machine = create_machine()
+    names = machine.world.stack().state.dns_names
+    incidents = [
+        At("Cluster", Cancel()),
+        At("rollback", OutdatedStatus()),
+        At("Watch rollback", DeliverLate()),
+    ]
+    machine.update_stack({"Domain": "etcd.corp.internal"}, incidents)
+    assert machine.world.stack().state.dns_names == names
+
+
+def test_cleanup_keeps_the_current_names_although_a_late_event_has_abandoned_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("etcd_resize.resources.cluster.admit_cluster_event", lambda *arguments: arguments[-1])
+    machine = create_machine()
+    names = machine.world.stack().state.dns_names
+    machine.update_stack(
+        {"Domain": "etcd.corp.internal"}, [At("Cluster", Cancel()), At("Watch rollback", DeliverLate())]
+    )
+    assert machine.world.stack().state.abandoned_dns_names == names
+    machine.update_stack({"Members": "green"}, [At("launched", Cancel())])
+    assert not checks.find_broken_promises(machine.deployer)
+
+
 # --- The checks can fail ---
 
 
@@ -148,7 +189,7 @@ def test_terminated_voter_fails_and_is_reduced_to_its_cause(monkeypatch: pytest.
 
 
 def test_late_shrink_that_is_applied_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize.engine.late_events._find_evidence_of_lateness", lambda *_: None)
+    monkeypatch.setattr("etcd_resize.resources.cluster.admit_cluster_event", lambda *arguments: arguments[-1])
     with pytest.raises(AssertionError, match=r"etcd-3@\S+ does not vote"):
         create_machine().update_stack(
             {"ClusterSize": "1"}, [At("Cluster", Cancel()), At("Watch rollback", DeliverLate())]
