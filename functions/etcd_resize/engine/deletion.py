@@ -84,10 +84,7 @@ def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
     instances and raises Refused.
     """
     services = stack.services
-    parsed_members = (
-        DesiredMember.parse(str(text)) for text in dict(request.raw_properties).get("Members", ())
-    )
-    listed_members = [desired for desired in parsed_members if desired]
+    listed_members = _parse_listed_members(request)
     with _protect_instances_if_refused(stack, listed_members):
         state, version = services.state_store.read_state(stack.prefix)
         if not version:
@@ -116,6 +113,13 @@ def _rebuild_state(stack: Stack, request: Request, listed_members: Iterable[Desi
         reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
         members=tuple(ManagedMember(desired, protected=True) for desired in desired_members),
     )
+
+
+def _parse_listed_members(request: Request) -> list[DesiredMember]:
+    """Return the valid members that a Delete lists. Its properties are not validated, so they can have any type."""
+    entries = dict(request.raw_properties).get("Members")
+    parsed = (DesiredMember.parse(str(entry)) for entry in (entries if isinstance(entries, list) else ()))
+    return [desired for desired in parsed if desired]
 
 
 def _parse_dns_names(request: Request) -> tuple[MemberNames, ...]:
