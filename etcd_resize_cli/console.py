@@ -65,6 +65,8 @@ class _LiteralConsole(Console):
         return spinner
 
 
-def create_console(*, stderr: bool = False) -> Console:
+def create_console(*, stderr: bool = False, quiet: bool = False) -> Console:
     """Create a console that prints text without markup, emoji, control characters or line breaks of its own."""
-    return _LiteralConsole(stderr=stderr, soft_wrap=True, markup=False, emoji=False, highlight=False)
+    return _LiteralConsole(
+        stderr=stderr, quiet=quiet, soft_wrap=True, markup=False, emoji=False, highlight=False
+    )

@@ -20,6 +20,7 @@ from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
 from etcd_resize_cli.cloud.stacks import Stack, describe_stack
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 
 POLL_INTERVAL_SECONDS = 2.0
@@ -38,7 +39,7 @@ class StackWatcher:
     """
 
     def __init__(self, account: Account, stack: Stack, console: Console | None = None) -> None:
-        self._account, self._stack, self._console = account, stack, console or Console(quiet=True)
+        self._account, self._stack, self._console = account, stack, console or create_console(quiet=True)
         self._shows_steps = console is not None
         self._start_time = time.time()
         newest = next(iter_stack_events(account.client("cloudformation"), stack.id), None)
