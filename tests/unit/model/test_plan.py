@@ -9,6 +9,7 @@ import pytest
 
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import Step
+from etcd_resize.model.specs import RestoreSnapshot
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 SAMPLE_VALUES = {
@@ -18,6 +19,7 @@ SAMPLE_VALUES = {
     "float": 5.0,
     "frozenset[str]": frozenset({IDENTITY.address}),
     "Identity": IDENTITY,
+    "RestoreSnapshot": RestoreSnapshot(),
     "DesiredMember": DesiredMember(IDENTITY, "i-2"),
     "tuple[DesiredMember, ...]": (DesiredMember(IDENTITY, "i-2"),),
     "Member": Member(2, "etcd-2", (IDENTITY.peer_url,)),
