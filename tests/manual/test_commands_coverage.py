@@ -75,6 +75,9 @@ def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
 def is_make_target_tested(command: str) -> bool:
     """Return whether CI or a test runs the target of a ``make`` command."""
     target = next(word for word in command.split()[1:] if "=" not in word)
+    # A target without a recipe only runs other targets.
+    if group := re.search(rf"^{target}: ([a-z -]+) ##.*\n(?!\t)", MAKEFILE, re.MULTILINE):
+        return all(is_make_target_tested(f"make {name}") for name in group[1].split())
     recipe = re.search(rf"^{target}:.*\n((?:\t.*\n)+)", MAKEFILE, re.MULTILINE)
     modules = re.findall(r"-m ([\w.]+)", recipe[1]) if recipe else []
     imports = [f"from {' import .*'.join(module.rsplit('.', 1))}\\b" for module in modules]

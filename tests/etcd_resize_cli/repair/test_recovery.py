@@ -93,6 +93,16 @@ def test_restore_and_rebuild_say_that_v2_keys_are_lost() -> None:
     assert "the v2 API. If they do, all its keys are lost" in repair(world)
 
 
+def test_repair_keeps_the_writes_of_the_only_survivor() -> None:
+    world = create_stack(3)
+    writes = count_writes(world)
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+    assert world.read_database() is None
+    repair(world)
+    assert count_writes(world) == writes > 0
+
+
 def test_member_that_does_not_exist_cannot_be_given_up() -> None:
     with pytest.raises(CommandError, match="there is no member etcd-9: the members are etcd-1"):
         repair(create_stack(1), ("etcd-9",))

@@ -10,7 +10,7 @@ from playground.host.tools import ROOT
 DOC_PAGES = tuple(
     str(page.relative_to(ROOT))
     for page in (
-        *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "SECURITY.md")),
+        *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "SECURITY.md", "tests/README.md")),
         *sorted(ROOT.glob("docs/**/*.md")),
         *sorted(ROOT.glob("examples/*.md")),
     )
