@@ -381,8 +381,10 @@ class DnsPublisher:
 
         That takes repeated misses of several names, because a lookup can get lost, and because a client may have made
         the resolver cache the miss of one name. The wait for new names ends at the monotonic time ``deadline``.
+        If no name can be looked up, the result of the previous event stands.
         """
         names = self._list_propagated_names(-math.inf if is_rollback else deadline)
+        were_unresolvable = self._stack.state.dns_names_unresolvable
         # A new zone hides the old one while it is still empty, so clients may have caused a miss of every name.
         cached_rounds = math.ceil(dns.NEGATIVE_TTL_SECONDS / POLL_INTERVAL_SECONDS) if self._is_move else 0
         for number in range(cached_rounds + LOOKUP_ROUNDS if names else 0):
@@ -393,8 +395,8 @@ class DnsPublisher:
                     return False
             except Retryable as reason:
                 logger.warning("cannot check whether the VPC resolves %s: %s", names[0], reason)
-                return False
-        return bool(names)
+                return were_unresolvable
+        return bool(names) or were_unresolvable
 
     def _list_propagated_names(self, deadline: float) -> list[str]:
         """Return the names that are safe to look up. A resolver would cache the miss of any other name for minutes.

@@ -191,7 +191,14 @@ def update_stored_names(
     )
     # Release 0.2 has no names, and its function would roll this update back without writing the state.
     is_takeover = state.has_data and not state.reconciled_member_lists
-    return replace(state, dns_names=names, abandoned_dns_names=abandoned, dns_names_released=is_takeover)
+    has_moved = {member.place for member in names} != {member.place for member in state.dns_names}
+    return replace(
+        state,
+        dns_names=names,
+        abandoned_dns_names=abandoned,
+        dns_names_released=is_takeover,
+        dns_names_unresolvable=state.dns_names_unresolvable and not has_moved,
+    )
 
 
 def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> tuple[MemberNames, ...]:

@@ -139,7 +139,8 @@ def test_dead_member_leaves_without_a_wait_and_keeps_its_name_until_its_successo
     first_version, started_at = len(world.zone.versions) - 1, world.clock.monotonic()
     dead = get_entry_address(world.member_entries[1])
     world.kill(2)
-    world.resize(3, Replace2="green")
+    # Only a rollback sends unchanged settings, and the function would wait for its status.
+    world.resize(3, Replace2="green", TimeoutSeconds="61")
     assert world.clock.monotonic() - started_at < CLIENT_CACHE_SECONDS
     assert dead not in world.zone.list_addresses(DOMAIN, first_version + 1)
     assert world.zone.list_addresses(f"etcd-2.{DOMAIN}", first_version + 1) == {dead}
@@ -337,6 +338,20 @@ def test_lost_or_failed_lookups_do_not_turn_names_into_addresses(
     monkeypatch.setattr("etcd_resize.etcd.proxy_client.ProxyClient.can_resolve", Mock(side_effect=results))
     world.resize(3, StabilizationSeconds="6")
     assert world.response["Endpoints"] == ENDPOINTS_BY_NAME
+
+
+@pytest.mark.parametrize("domain", [DOMAIN, f"new.{DOMAIN}"], ids=["same domain", "other domain"])
+def test_failed_lookups_do_not_turn_addresses_into_names_that_did_not_resolve(
+    domain: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = NamedStack(resolves_domain=False)
+    world.resize(1)
+    monkeypatch.setattr(
+        "etcd_resize.etcd.proxy_client.ProxyClient.can_resolve", Mock(side_effect=Unreached("throttled"))
+    )
+    world.resize(1, StabilizationSeconds="6", Domain=domain)
+    host = "10.0.0.2" if domain == DOMAIN else domain
+    assert world.response["Endpoints"] == f"http://{host}:2379"
 
 
 def test_addresses_come_with_a_warning_if_the_vpc_resolves_no_name() -> None:

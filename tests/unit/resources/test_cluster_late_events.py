@@ -189,6 +189,16 @@ def test_shrink_that_a_rollback_has_named_removes_no_member_in_the_next_update(w
     assert world.etcd.history == []
 
 
+def test_first_rollback_after_an_update_from_release_0_10_names_its_update(world: FakeStack) -> None:
+    """That release has stored no goal in the lock."""
+    state, version = world.bucket.read_state(events.STATE_PREFIX)
+    world.bucket.write_state(events.STATE_PREFIX, replace(state, lock=replace(state.lock, goal="")), version)
+    late = cancel_shrink_under_outdated_status(world)
+    begin_growth(world)
+    with pytest.raises(Refused, match="has been rolled back"):
+        deliver(world, late)
+
+
 @pytest.mark.parametrize("late_size", ["1", "4"], ids=["own settings", "late settings"])
 def test_shrink_that_a_rollback_has_named_can_be_repeated(world: FakeStack, late_size: str) -> None:
     cancel_shrink_under_outdated_status(world)
