@@ -36,7 +36,7 @@ pytestmark = pytest.mark.integration
 MEMBER_NAMES = ("m1", "m2", "m3")
 
 
-class TlsCluster:
+class RealTlsCluster:
     """Three members with TLS, and the certificate authority that has signed their certificates."""
 
     def __init__(self, etcd: Path, folder: Path, addresses: list[str]) -> None:
@@ -69,8 +69,8 @@ class TlsCluster:
 
 
 @pytest.fixture
-def cluster(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[TlsCluster]:
-    cluster = TlsCluster(each_etcd, tmp_path, addresses)
+def cluster(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[RealTlsCluster]:
+    cluster = RealTlsCluster(each_etcd, tmp_path, addresses)
     try:
         wait_until(cluster.is_healthy, "three healthy members with TLS")
         yield cluster
@@ -114,7 +114,7 @@ def request_without_tls(url: str, path: str) -> bytes:
 
 
 def test_only_valid_unrevoked_certificates_of_the_cluster_ca_are_accepted(
-    cluster: TlsCluster, tmp_path: Path
+    cluster: RealTlsCluster, tmp_path: Path
 ) -> None:
     issuer, first = cluster.issuer, cluster.identities[0]
     trusted = issuer.authority.certificate
@@ -183,7 +183,9 @@ def test_one_crl_revokes_certificates_of_two_cas(version: str, tmp_path: Path, a
 
 
 @pytest.mark.long
-def test_instance_of_release_0_2_reads_the_crl_from_the_cluster(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_instance_of_release_0_2_reads_the_crl_from_the_cluster(
+    cluster: RealTlsCluster, tmp_path: Path
+) -> None:
     """Such an instance keeps running the script of its release until it is replaced."""
     folder, listed, program = (
         cluster.issuer.folder / "m1",
@@ -207,7 +209,7 @@ def test_instance_of_release_0_2_reads_the_crl_from_the_cluster(cluster: TlsClus
 
 
 def test_member_presents_a_renewed_certificate_without_dropping_connections(
-    cluster: TlsCluster,
+    cluster: RealTlsCluster,
 ) -> None:
     """etcd rereads its files while clients stay connected. The health report reads the new expiry date."""
     issuer, first = cluster.issuer, cluster.identities[0]
@@ -234,7 +236,9 @@ def read_public_key(folder: Path) -> str:
 
 
 @pytest.mark.long
-def test_bundle_of_another_ca_is_rejected_with_a_clear_message(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_bundle_of_another_ca_is_rejected_with_a_clear_message(
+    cluster: RealTlsCluster, tmp_path: Path
+) -> None:
     foreign_issuer = Issuer("etcd", tmp_path / "theirs")
     with pytest.raises(
         Retryable, match=r"TLS: the member's certificate is from another certificate authority"
