@@ -211,7 +211,7 @@ def test_first_update_waits_for_the_permission_to_read_the_markers(monkeypatch: 
     nested = world.stacks.nested.copy()
     world.stacks.nested.clear()
     with pytest.raises(Refused, match="AccessDenied"):
-        world.send_settings_event()
+        world.send_settings_event(StabilizationSeconds="4")
     monkeypatch.setattr(world.clock, "sleep", lambda _: world.stacks.nested.update(nested))
     assert deploy_and_read_markers(world)[0] == "green"
 
