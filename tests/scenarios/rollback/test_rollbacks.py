@@ -15,7 +15,7 @@ from etcd_resize.handlers import health
 from etcd_resize.model.membership import TLS_PROBLEM_PREFIX, Identity, select_newest_member_list
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, StackDescription
 from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_identity
+from tests.support.fakes.cloudformation import get_entry_identity, get_entry_instance
 from tests.support.fakes.events import build_event
 from tests.support.fakes.stack import FakeStack
 
@@ -77,6 +77,25 @@ def test_rollback_that_would_lose_quorum_protects_the_new_voter_or_fails(
     world.terminate(new)
     assert world.list_member_names() == ["etcd-1"]
     assert not world.instances.protected
+
+
+def test_growth_succeeds_after_a_rolled_back_growth_and_protects_only_the_voters() -> None:
+    """Kill etcd-4 after it has become a voter, so that the rollback must remove and unprotect it."""
+    world = FakeStack()
+    world.resize(3)
+    world.call_after_change("promote etcd-4", lambda: world.kill(4))
+    failed = world.deploy(5)
+    assert failed.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert "etcd-4" in failed.reason
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+
+    world.etcd.history = []  # This removes the callback, which would also kill the next etcd-4.
+    world.resize(5)
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3", "etcd-4", "etcd-5"]
+    assert {voter.peer_urls[0] for voter in world.etcd.voters} == {
+        get_entry_identity(entry).peer_url for entry in world.member_entries
+    }
+    assert world.instances.protected == {get_entry_instance(entry) for entry in world.member_entries}
 
 
 SMALL_QUOTA_BYTES, LARGE_QUOTA_BYTES = 10**8, 2 * 10**8
