@@ -367,12 +367,9 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
                 rotation.observe_cluster_and_member_trust,
                 lambda trusts, progress: rotation.plan_next_steps(*trusts, progress),
             )
-    except OutOfTime:
-        raise
     except Refused as reason:
-        if tls.authorities != state.authorities and not is_rollback_request(
-            stack.services, executor.request, None
-        ):
+        must_finish = tls.authorities != state.authorities or isinstance(reason, OutOfTime)
+        if must_finish and not is_rollback_request(stack.services, executor.request, None):
             raise
         logger.warning("the rollback leaves some members with different certificate authorities: %s", reason)
         return

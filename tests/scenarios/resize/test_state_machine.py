@@ -25,6 +25,7 @@ from tests.support.fakes.updates.incidents import (
     Cancel,
     DeliverAgain,
     DeliverLate,
+    FailMember,
     LoseResponse,
     OutdatedStatus,
     RunSchedule,
@@ -172,6 +173,15 @@ def test_cleanup_keeps_the_current_names_although_a_late_event_has_abandoned_the
     assert machine.world.stack().state.abandoned_dns_names == names
     machine.update_stack({"Members": "green"}, [At("launched", Cancel())])
     assert not checks.find_broken_promises(machine.deployer)
+
+
+def test_rollback_of_the_authorities_completes_although_a_returning_member_stays_a_learner() -> None:
+    machine = create_machine()
+    incidents = [At("Watch", Cancel()), At("Cluster rollback", FailMember(1), checkpoint=9)]
+    machine.update_stack({"TlsAuthorities": "1,2", "ClusterSize": "1"}, incidents)
+    assert machine.world.etcd.members != machine.world.etcd.voters
+    assert not machine.deployer.has_rollback_failed
+    machine.recover_and_resize()
 
 
 # --- The checks can fail ---
