@@ -168,7 +168,7 @@ def _judge_cluster_event(
         is_late = is_deleting and request.action == "Update"
         return Overtaken("this event has arrived after the Delete of its resource") if is_late else None
     if status == ROLLBACK_STATUS:
-        return _judge_event_during_rollback(properties, stored, state)
+        return _judge_event_during_rollback(services, properties, stored, state)
     if _is_superseded_by_next_update(properties, stored, state):
         return Overtaken("this event has arrived after that of the next update")
     return _find_conflicting_certificate_settings(properties, stored) or _find_terminated_new_instance(
@@ -177,8 +177,8 @@ def _judge_cluster_event(
 
 
 def _judge_event_during_rollback(
-    properties: ClusterProperties, stored: StoredSettings, state: State
-) -> Overtaken | Retryable | None:
+    services: Services, properties: ClusterProperties, stored: StoredSettings, state: State
+) -> EtcdResizeError | None:
     """Return the evidence that an event is that of the failed update, whose settings are not rolled back yet.
 
     A rollback lists members that the cluster has had. The digests prove that the stored records know the update,
@@ -189,7 +189,9 @@ def _judge_event_during_rollback(
     """
     current_digest = hash_properties(stored.properties)
     known_digests = {current_digest, hash_properties(stored.previous_properties)}
-    if not {properties.digest, state.digest} <= known_digests:
+    if properties.digest not in known_digests:  # The event may come from an even earlier update.
+        return _find_terminated_new_instance(services, properties, state)
+    if state.digest not in known_digests:
         return None
     if stored.origin != "update" and properties.digest != state.digest:
         return None

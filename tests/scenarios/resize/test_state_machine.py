@@ -184,6 +184,21 @@ def test_rollback_of_the_authorities_completes_although_a_returning_member_stays
     machine.recover_and_resize()
 
 
+def test_late_event_with_terminated_instances_does_not_silence_a_later_rollback() -> None:
+    machine = create_machine()
+    machine.update_stack(
+        {"StabilizationSeconds": "1"}, [At("Cluster", Cancel()), At("rollback", OutdatedStatus())]
+    )
+    machine.update_stack({"Members": "green"})
+    incidents = [
+        At("Watch", Cancel()),
+        At("rollback", OutdatedStatus()),
+        At("between rollbacks", DeliverLate()),
+    ]
+    machine.update_stack({"Members": "blue"}, incidents)
+    assert machine.deployer.status == "UPDATE_ROLLBACK_COMPLETE"
+
+
 # --- The checks can fail ---
 
 
