@@ -135,7 +135,11 @@ def _find_evidence_of_lateness(
         return _judge_cluster_event(services, request, status, stored, state)
     if stored and status == ROLLBACK_STATUS and _are_settings_left_behind_by_rollback(request, stored):
         return Overtaken("this event has arrived after the rollback of its settings")
-    if stored and status == UPDATE_STATUS and _restores_applied_settings(services, request, stored):
+    if (
+        stored
+        and status not in {None, ROLLBACK_STATUS}
+        and _restores_applied_settings(services, request, stored)
+    ):
         # Only a rollback that sees its own status records the evidence against the events of the failed update.
         return Retryable("this event looks like a rollback, so the stack's status may be outdated")
     return None

@@ -184,7 +184,21 @@ def test_rollback_of_the_authorities_completes_although_a_returning_member_stays
     machine.recover_and_resize()
 
 
-def test_late_event_with_terminated_instances_does_not_silence_a_later_rollback() -> None:
+def test_cancelled_shrink_right_after_the_creation_removes_no_member_in_a_later_rollback() -> None:
+    """The rollback of the settings first sees the status of the creation."""
+    machine = create_machine()
+    machine.update_stack({"ClusterSize": "1"}, [At("Cluster", OutdatedStatus()), At("Cluster", Cancel())])
+    machine.update_stack(
+        {"StabilizationSeconds": "1"}, [At("Watch", Cancel()), At("Watch rollback", DeliverLate())]
+    )
+    assert len(machine.world.etcd.voters) == 3
+
+
+def test_late_event_with_terminated_instances_does_not_silence_a_later_rollback(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The first rollback does not wait for its status, and so records nothing against the settings of that event."""
+    monkeypatch.setattr("etcd_resize.engine.late_events._restores_applied_settings", lambda *_: False)
     machine = create_machine()
     machine.update_stack(
         {"StabilizationSeconds": "1"}, [At("Cluster", Cancel()), At("rollback", OutdatedStatus())]
