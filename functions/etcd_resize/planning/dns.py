@@ -179,7 +179,7 @@ def update_stored_names(
     If the members' own stacks write the records of all desired members, no names are requested. The other members
     then keep their names, unless the stack's ``domain`` has changed.
     """
-    stored = state.dns_names or _revive_abandoned_names(state, requested)
+    stored = state.dns_names or _list_names_to_turn_on(state, requested)
     names = merge_member_names(stored, requested) or tuple(
         member
         for member in state.dns_names
@@ -201,13 +201,19 @@ def update_stored_names(
     )
 
 
-def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> tuple[MemberNames, ...]:
-    """Return the names that were turned off, and new ones for the members that have joined since.
+def _list_names_to_turn_on(state: State, requested: Sequence[MemberNames]) -> tuple[MemberNames, ...]:
+    """Return the names that were turned off, and new ones for the members that have joined without names.
 
-    A rollback turns the names on again, and may have to leave those members in the cluster.
+    A rollback may have to leave such members in the cluster, where they can be the only voters. If no names were
+    turned off, the members that the stack lists get none here, because their own stacks may write their records.
     """
     abandoned, markers = state.abandoned_dns_names, {member.name: member.marker for member in requested}
-    addresses = {member.address for member in abandoned}
+    unnamed = [
+        managed
+        for managed in state.members
+        if managed.identity.address not in {member.address for member in abandoned}
+        and (abandoned or any(str(managed.desired) not in last for last in state.reconciled_member_lists[:1]))
+    ]
     joined = (
         replace(
             first,
@@ -215,9 +221,9 @@ def _revive_abandoned_names(state: State, requested: Sequence[MemberNames]) -> t
             marker="blue" if markers.get(managed.name) == "green" else "green",
             address=managed.identity.address,
         )
-        for first in abandoned[:1]
-        for managed in state.members
-        if requested and managed.identity.address not in addresses
+        for first in (abandoned or requested)[:1]
+        for managed in unnamed
+        if requested
     )
     return (*abandoned, *joined)
 
