@@ -109,6 +109,22 @@ class StepExecutor:
         members = properties.members if isinstance(properties, ClusterProperties) else ()
         return tuple(desired.with_cluster(self.stack.cluster, tls=tls) for desired in members)
 
+    @cached_property
+    def instances_with_lifted_protection(self) -> frozenset[str]:
+        """Return the desired instances that the stored state records as protected, but that EC2 does not protect.
+
+        A cancelled event can lift a protection without recording that. If a lookup fails, the record stands.
+        """
+        desired_instances, lifted = {desired.instance for desired in self.desired_members}, set()
+        for managed in self.stack.state.members:
+            if managed.protected and managed.instance in desired_instances:
+                try:
+                    if not self.stack.services.instances.is_fully_protected(managed.instance):
+                        lifted.add(managed.instance)
+                except (Refused, Retryable) as reason:
+                    logger.warning("%s", reason)
+        return frozenset(lifted)
+
     def open_gate(self, gateway: Gateway, *, is_rollback: bool) -> PlanGate:
         """Return the gate for this event's disruptive steps.
 

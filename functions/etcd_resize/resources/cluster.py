@@ -165,16 +165,18 @@ def _build_desired_state(
     state, settings = executor.stack.state, executor.stack.settings
     # Release 0.2 did not protect instances from being stopped, so its members are protected again.
     must_protect_again = state.has_data and not state.reconciled_member_lists and settings.protect
+    protect = settings.protect or _must_keep_protection(executor)
+    protected = frozenset(
+        managed.instance for managed in state.members if managed.protected and not must_protect_again
+    )
     return DesiredState(
         executor.desired_members,
         managed_members=tuple(managed.desired for managed in state.members),
         previous_size=len(state.reconciled_member_lists[0]) if state.reconciled_member_lists else 0,
         ready_timeout=timeout,
         stabilization_seconds=settings.stabilization_seconds,
-        protect=settings.protect or _must_keep_protection(executor),
-        protected=frozenset(
-            managed.instance for managed in state.members if managed.protected and not must_protect_again
-        ),
+        protect=protect,
+        protected=protected - executor.instances_with_lifted_protection if protect else protected,
         quota=quota,
         quotas=state.quotas,
         rollback=is_rollback,

@@ -1,4 +1,4 @@
-"""Test that the hourly run restores the protection that an interrupted command has left off."""
+"""Test that updates and the hourly run restore the protection that an interrupted operation has left off."""
 
 from __future__ import annotations
 
@@ -35,6 +35,15 @@ def test_protection_is_restored_after_an_import_or_a_rollback(status: str) -> No
     world.stacks.stack = replace(world.stacks.stack, status=status)
     reconcile_protection_of_all_stacks(world.stack().services)
     assert instance in world.instances.protected
+
+
+@pytest.mark.parametrize("size", [3, 4])
+def test_update_restores_a_protection_that_was_lifted_without_a_record(size: int) -> None:
+    world = FakeStack()
+    world.resize(3)
+    world.instances.unprotect(max(world.instances.protected))
+    world.resize(size, StabilizationSeconds="1")
+    assert len(world.instances.protected) == size
 
 
 def test_stack_without_protection_stays_unprotected() -> None:
