@@ -641,9 +641,7 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         properties=None if action == "Delete" else parse_properties(resource_type, raw),
         raw_properties=omit_default_properties(raw) if isinstance(raw, Mapping) else (),
         previous_members=_parse_previous_members(old),
-        previous_goal=_compute_goal(resource_type, omit_default_properties(old))
-        if isinstance(old, Mapping)
-        else "",
+        previous_goal=_compute_previous_goal(resource_type, raw, old),
     )
 
 
@@ -656,6 +654,14 @@ def _compute_goal(resource_type: str, properties: tuple[tuple[str, Any], ...]) -
     if resource_type != SETTINGS_RESOURCE_TYPE:
         properties = tuple(pair for pair in properties if pair[0] not in _SERVICE_PROPERTIES)
     return hash_properties(properties)
+
+
+def _compute_previous_goal(resource_type: str, raw: object, old: object) -> str:
+    """Return the goal of the ``old`` properties. If they lack CloudFormation's own, the current ones stand in."""
+    if not (isinstance(raw, Mapping) and isinstance(old, Mapping)):
+        return ""
+    service_properties = {name: raw[name] for name in _SERVICE_PROPERTIES if name in raw}
+    return _compute_goal(resource_type, omit_default_properties({**service_properties, **old}))
 
 
 def _parse_previous_members(raw: object) -> tuple[DesiredMember, ...]:

@@ -133,7 +133,7 @@ def _find_evidence_of_lateness(
         return Overtaken(f"this event has arrived after its update, and the stack is in {status}")
     if stored and state:
         return _judge_cluster_event(services, request, status, stored, state)
-    if stored and status == ROLLBACK_STATUS and _are_settings_left_behind_by_rollback(request, stored):
+    if stored and status == ROLLBACK_STATUS and are_settings_left_behind_by_rollback(request, stored):
         return Overtaken("this event has arrived after the rollback of its settings")
     if (
         stored
@@ -155,10 +155,16 @@ def _restores_applied_settings(services: Services, request: Request, stored: Sto
     )
 
 
-def _are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
-    """Return whether a rollback has restored the stored settings, and cannot be asking for those of this event."""
-    known_properties = (stored.properties, stored.previous_properties)
-    return stored.origin == "rollback" and request.raw_properties not in known_properties
+def are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
+    """Return whether no rollback can be asking for the settings of this event.
+
+    That is so if a rollback has already restored other settings, or if an earlier one has undone these.
+    """
+    if request.raw_properties in (stored.properties, stored.previous_properties):
+        return False
+    return (
+        stored.origin == "rollback" or hash_properties(request.raw_properties) in stored.rolled_back_digests
+    )
 
 
 def _judge_cluster_event(

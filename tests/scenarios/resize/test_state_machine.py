@@ -213,6 +213,34 @@ def test_late_event_with_terminated_instances_does_not_silence_a_later_rollback(
     assert machine.deployer.status == "UPDATE_ROLLBACK_COMPLETE"
 
 
+def test_late_settings_of_an_earlier_update_do_not_replace_those_of_a_rollback() -> None:
+    machine = create_machine()
+    machine.update_stack({"Domain": "renamed.internal"}, [At("Settings", Cancel())])
+    machine.update_stack(
+        {"ClusterSize": "2"}, [At("Cluster", Cancel()), At("Settings rollback", DeliverLate(), checkpoint=1)]
+    )
+    assert machine.world.stack().settings.domain == "etcd.internal"
+    assert not machine.update_stack({"Domain": "renamed.internal"})
+
+
+def test_update_that_sees_the_status_of_an_earlier_rollback_replaces_no_member() -> None:
+    machine = create_machine()
+    machine.update_stack({"AutomaticReplacement": "1-1"}, [At("Watch", Cancel())])
+    entries = machine.deployer.revision.entries
+    assert not machine.update_stack(
+        {"ProtectMachines": "false"}, [At("Settings", OutdatedStatus(), checkpoint=1)]
+    )
+    assert machine.deployer.revision.entries == entries
+
+
+def test_new_domain_leads_to_the_voters_that_a_rollback_has_left_behind() -> None:
+    machine = create_machine(Domain="off")
+    machine.update_stack(LATE_UPGRADE, [At("Watch", Cancel())])
+    assert not machine.update_stack({"Domain": "etcd.corp.internal"})
+    assert checks.find_broken_promises(machine.deployer).keys() == {"members"}
+    machine.recover_and_resize()
+
+
 # --- The checks can fail ---
 
 

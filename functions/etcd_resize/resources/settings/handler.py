@@ -15,6 +15,7 @@ from etcd_resize.cloudformation.request import (
 )
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import new_members
+from etcd_resize.engine.late_events import are_settings_left_behind_by_rollback
 from etcd_resize.engine.rollback import ask_whether_stack_rolls_back, is_rollback_of_settings
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import MAX_PAST_EVENTS, Stack
@@ -60,6 +61,10 @@ def handle_settings_resource(services: Services, request: Request, budget: float
     previous, lock = lock_and_read_stored_settings(services, request)
     current_markers = get_current_replacement_markers(services, request, settings, previous)
     rolls_back = ask_whether_stack_rolls_back(services, request) if previous else False
+    if rolls_back and previous and are_settings_left_behind_by_rollback(request, previous):
+        rolls_back = (
+            False  # The event was admitted under another status, so this one is from an earlier rollback.
+        )
     if previous and previous.properties == request.raw_properties:
         # This is a repeated event, or the rollback of an update that was refused here.
         record = replace(previous, markers=current_markers)
@@ -99,7 +104,7 @@ def handle_settings_resource(services: Services, request: Request, budget: float
             if restores_settings and ask_whether_stack_rolls_back(services, request):
                 return roll_back_settings_only(services, request)
             raise
-    record = _record_origin(record, previous, rolls_back=rolls_back)
+    record = _record_origin(request, record, previous, rolls_back=rolls_back)
     write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
     return _build_response_attributes(request, settings, record.markers, record.warnings)
 
@@ -117,14 +122,14 @@ def roll_back_settings_only(services: Services, request: Request) -> Attributes:
     markers = get_current_replacement_markers(services, request, settings, previous)
     if previous and previous.properties != request.raw_properties:
         record = _build_rolled_back_record(services, request, settings, previous, markers)
-        record = _record_origin(record, previous, rolls_back=True)
+        record = _record_origin(request, record, previous, rolls_back=True)
         write_settings_if_lock_held(services, request.prefix, replace(record, lock=lock))
         markers = record.markers
     return _build_response_attributes(request, settings, markers)
 
 
 def _record_origin(
-    record: StoredSettings, previous: StoredSettings | None, *, rolls_back: bool | None
+    request: Request, record: StoredSettings, previous: StoredSettings | None, *, rolls_back: bool | None
 ) -> StoredSettings:
     """Return the record with the evidence by which ``late_events`` recognizes the events of a failed update.
 
@@ -138,6 +143,10 @@ def _record_origin(
     if record.properties == previous.properties:
         # Lambda can repeat the event of the failed update during its rollback.
         origin = origin if rolls_back and previous.lock.attempt == 1 else previous.origin
+        # Only this rollback names an update that was cancelled before it could store its settings.
+        known_digests = {"", hash_properties(previous.previous_properties), *digests}
+        if rolls_back and request.previous_goal not in known_digests:
+            digests = (request.previous_goal, *digests)[:MAX_PAST_EVENTS]
     elif rolls_back and record.properties != previous.previous_properties:
         origin = "unknown"
     elif rolls_back and previous.origin == "update":
