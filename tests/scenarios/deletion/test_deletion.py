@@ -9,13 +9,15 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
-from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Retryable, Unreached
+from etcd_resize.errors import FAILED_DELETION_REMEDY, Missing, Overtaken, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.instances import Ec2Status
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
+from etcd_resize.model.membership import TLS_PROBLEM_PREFIX, select_newest_member_list
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, StackDescription
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.named_stack import DOMAIN, NamedStack
+from tests.support.fakes.stack import FakeStack
 
 
 @pytest.fixture
@@ -162,3 +164,158 @@ def test_stack_that_borrows_the_function_is_not_told_to_delete_its_owner(world: 
         world.dispatch_event(
             events.build_event("Delete", CLUSTER_RESOURCE_TYPE, properties, physical_id="etcd/cluster")
         )
+
+
+def test_delete_without_state_takes_last_snapshot() -> None:
+    """Regression test: the function treated the cluster as empty and reported success."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    del world.bucket.states[events.STATE_PREFIX]
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+    assert world.instances.protected == set()
+
+
+def test_delete_without_last_snapshot_keeps_instances_protected() -> None:
+    world = FakeStack(settings={"ProtectMachines": "false"})
+    members = world.create_cluster(3)
+    assert world.instances.protected == set()
+    world.bucket.states.clear()
+    world.bucket.kept_settings.clear()
+    with pytest.raises(
+        Missing, match=r"^the bucket has no etcd/stacks/etcd/settings\.json: run etcd-resize delete"
+    ):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+
+
+def test_update_to_foreign_template_keeps_cluster() -> None:
+    """CloudFormation sends the Delete during the update's cleanup, and would terminate all members next."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    protected = set(world.instances.protected)
+    world.stacks.stack = replace(world.stacks.stack, status=UPDATE_CLEANUP_STATUS)
+    for number in (1, 2, 3):  # CloudFormation attempts the deletion three times.
+        with pytest.raises(Refused, match=r"create a new stack with RestoreFrom=etcd/last-"):
+            world.send_cluster_event(members, f"clean-up {number}", "Delete")
+    assert world.instances.protected == protected
+    world.stacks.stack = replace(world.stacks.stack, status="DELETE_IN_PROGRESS")
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected == set()
+
+
+def test_outdated_status_does_not_hide_the_cleanup_of_an_update(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack()
+    members, current_at = world.create_cluster(1), world.clock.now + 30
+
+    def describe(_: str) -> StackDescription:
+        return StackDescription(
+            "UPDATE_IN_PROGRESS" if world.clock.now < current_at else UPDATE_CLEANUP_STATUS
+        )
+
+    monkeypatch.setattr(world.stacks, "describe", describe)
+    with pytest.raises(Refused, match="the stack got another template"):
+        world.send_cluster_event(members, "clean-up", "Delete")
+    assert world.instances.protected
+
+
+def test_delete_works_if_cloudformation_denies_access(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+
+    def refuse(name: str) -> StackDescription:
+        raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
+
+    monkeypatch.setattr(world.stacks, "describe", refuse)
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected == set()
+
+
+def test_delete_needs_snapshot_if_only_certificate_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    members = world.create_cluster(3)
+    problem = f"{TLS_PROBLEM_PREFIX}the member does not accept the function's certificate"
+
+    def reject(*_: object) -> None:
+        select_newest_member_list({"https://10.0.0.2:2379": problem})
+
+    with monkeypatch.context() as rejecting:
+        rejecting.setattr(Gateway, "view", reject)
+        with pytest.raises(
+            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate: run "
+        ):
+            world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+
+
+@pytest.mark.parametrize("answering", [1, 0])
+def test_delete_needs_snapshot_while_instances_are_stopped(answering: int) -> None:
+    """An operator stopped the instances overnight, and the hourly snapshot lacks the latest writes."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    stopped = [member.partition("/")[2] for member in members[answering:]]
+    world.instances.stopped.update(stopped)
+    world.etcd.down.update(member.id for member in world.etcd.members[answering:])
+    with pytest.raises(Refused, match=f"instances are stopped: start {', '.join(stopped)}. Then run"):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+    world.instances.stopped.clear()
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+
+
+def test_delete_removes_members_from_existing_cluster() -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    members = world.create_cluster(2)
+    assert len(world.list_member_names()) == 4
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.list_member_names() == ["m1", "m2"]
+    assert world.instances.protected == set()
+
+
+def test_delete_is_refused_if_existing_cluster_is_unreachable() -> None:
+    """The deletion terminates this stack's members, without which the other members might lose their quorum."""
+    world = FakeStack(existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    members = world.create_cluster(1)
+    world.etcd.down.update(member.id for member in world.etcd.members)
+    with pytest.raises(Refused, match="no endpoint answers"):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.list_member_names() == ["m1", "m2"]
+
+
+def test_repeated_delete_does_not_affect_new_stack_with_same_name() -> None:
+    """Lambda may run an event twice."""
+    world = FakeStack()
+    members = world.create_cluster(1)
+    world.send_cluster_event(members, "delete", "Delete")
+    later = events.STACK_ID.replace("4f2f7e10", "5f2f7e10")
+    request = events.build_event(
+        "Create",
+        CLUSTER_RESOURCE_TYPE,
+        events.build_cluster_properties(members),
+        physical_id="etcd/cluster",
+        stack_id=later,
+    )
+    world.dispatch_event(request)
+    state = world.bucket.states[events.STATE_PREFIX]
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert world.bucket.states[events.STATE_PREFIX] == state
+
+
+@pytest.mark.parametrize("made_up", ["stack-Cluster-1RXMQ5GKK8CDT", "etcd/cluster"])
+def test_delete_of_never_created_cluster_succeeds(made_up: str) -> None:
+    sent = events.build_event(
+        "Delete", CLUSTER_RESOURCE_TYPE, {"ClusterName": "etcd", "Endpoints": "of 0.1"}, physical_id=made_up
+    )
+    assert FakeStack().dispatch_event(sent) == {}
