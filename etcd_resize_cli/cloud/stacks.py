@@ -19,7 +19,7 @@ from etcd_resize.aws import is_outage_error, paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, STALE_STATUS_SECONDS
 from etcd_resize.model.report import (
     HealthReport,
 )
@@ -48,8 +48,6 @@ STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
 """The settings of a stack other than its parameters. An update preserves them."""
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
 """The pauses before the retries of an invocation that only reads."""
-MAX_DESCRIPTION_AGE_SECONDS = 45.0
-"""How long DescribeStacks may give outdated answers. Users have seen 30 seconds."""
 DESCRIPTION_RETRY_SECONDS = 1.0
 CONFIRMATION_PURPOSE = "confirm the stack's status"
 RECENT_EVENT_SECONDS = 300.0
@@ -152,7 +150,7 @@ def find_stack(account: Account, name: str) -> Stack | None:
     DescribeStacks is eventually consistent, so the call is repeated while the stack's events contradict its answer. A
     stack that has only a change set is returned too, with the status ``REVIEW_STATUS``.
     """
-    deadline = time.monotonic() + MAX_DESCRIPTION_AGE_SECONDS
+    deadline = time.monotonic() + STALE_STATUS_SECONDS
     while (stack := describe_stack(account, name)) and _is_outdated(account, stack):
         if time.monotonic() >= deadline:
             denials.record_failure(

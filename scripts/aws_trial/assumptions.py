@@ -13,8 +13,9 @@ from itertools import combinations
 from typing import TypeAlias
 
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
+from etcd_resize.model.records import STALE_STATUS_SECONDS
 from etcd_resize.planning.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
-from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE, MAX_DESCRIPTION_AGE_SECONDS
+from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import MAX_MEMBERS, MIN_CONCURRENCY
 from scripts.aws_trial.client import NOECHO_VALUE
@@ -225,7 +226,7 @@ def _check_descriptions_become_current(facts: TrialObservations) -> CheckResult 
         return None
     ages = facts.descriptions.ages
     return (
-        max(ages) < MAX_DESCRIPTION_AGE_SECONDS,
+        max(ages) < STALE_STATUS_SECONDS,
         f"{sum(map(bool, ages))} of {len(ages)} answers were outdated, by up to {max(ages):.0f} s",
     )
 
@@ -769,7 +770,7 @@ ASSUMPTIONS: Assumptions = {
     ),
     "Secrets Manager says so when a secret is scheduled for deletion": _check_errors_mention_scheduled_secret_deletion,
     "DescribeStacks omits the outputs only during an operation, or after a failure": _check_settled_stack_has_outputs,
-    f"No answer of DescribeStacks is {MAX_DESCRIPTION_AGE_SECONDS:.0f} seconds old": _check_descriptions_become_current,
+    f"No answer of DescribeStacks is {STALE_STATUS_SECONDS:.0f} seconds old": _check_descriptions_become_current,
     "The events show the start and the end of an update, and of a continued rollback": _check_events_show_outcomes,
     "DescribeStacks still shows the `ResolvedValue` of a deleted SSM parameter": (
         _check_deleted_ssm_parameter_keeps_resolved_value

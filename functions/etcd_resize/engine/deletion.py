@@ -15,7 +15,13 @@ from etcd_resize.errors import FAILED_DELETION_REMEDY, GaveUp, InvalidRequest, R
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, UPDATE_STATUS, ManagedMember, State
+from etcd_resize.model.records import (
+    STALE_STATUS_SECONDS,
+    UPDATE_CLEANUP_STATUS,
+    UPDATE_STATUS,
+    ManagedMember,
+    State,
+)
 from etcd_resize.planning import resize
 from etcd_resize.planning.rules import format_member_labels
 
@@ -23,8 +29,8 @@ FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS = 5.0
 """How long the deletion of a stack waits for a cluster whose members do not respond."""
 CONNECT_RETRY_INTERVAL_SECONDS = 0.5
 """The pause between two attempts to reach the cluster."""
-OUTDATED_STATUS_TIMEOUT_SECONDS, STATUS_POLL_INTERVAL_SECONDS = 35.0, 5.0
-"""How long and how often the stack's status is read again. Users of AWS have seen answers that were 30 seconds old."""
+STATUS_POLL_INTERVAL_SECONDS = 5.0
+"""The pause before a status of the stack that may be outdated is read again."""
 
 logger = logging.getLogger(__name__)
 
@@ -211,7 +217,7 @@ def _is_update_cleaning_up(stack: Stack) -> bool:
     statuses = {stacks.describe(stack.name).status}
     if statuses.isdisjoint({UPDATE_STATUS, UPDATE_CLEANUP_STATUS}):
         return False
-    deadline = clock.monotonic() + OUTDATED_STATUS_TIMEOUT_SECONDS
+    deadline = clock.monotonic() + STALE_STATUS_SECONDS
     while "DELETE_IN_PROGRESS" not in statuses and clock.monotonic() < deadline:
         clock.sleep(STATUS_POLL_INTERVAL_SECONDS)
         statuses.add(stacks.describe(stack.name).status)

@@ -22,11 +22,15 @@ from etcd_resize.engine.stack import MAX_PAST_EVENTS
 from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_STATUS, LockRecord, State, StoredSettings
+from etcd_resize.model.records import (
+    ROLLBACK_STATUS,
+    STALE_STATUS_SECONDS,
+    UPDATE_STATUS,
+    LockRecord,
+    State,
+    StoredSettings,
+)
 
-STALE_STATUS_SECONDS = 45.0
-"""How long the evidence against an event must last. DescribeStacks is eventually consistent, and users have seen a
-status that was outdated for 30 seconds."""
 POLL_INTERVAL_SECONDS = 2.0
 _SENDING_STATUSES = frozenset(
     {

@@ -22,7 +22,6 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import read_function_certificate_expiry
 from etcd_resize.engine import new_members
-from etcd_resize.engine.late_events import STALE_STATUS_SECONDS
 from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
@@ -40,7 +39,7 @@ from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.records import SnapshotCheckResult
+from etcd_resize.model.records import STALE_STATUS_SECONDS, SnapshotCheckResult
 from etcd_resize.model.report import HEALTHY
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.text import format_command, protect_operand

@@ -69,6 +69,8 @@ class AutomaticReplacement:
         return f"{self.number}-{','.join(map(str, self.members)) or _ALL_MEMBERS}"
 
 
+STALE_STATUS_SECONDS = 45.0
+"""How long DescribeStacks may give outdated answers. It is eventually consistent, and users have seen 30 seconds."""
 UPDATE_STATUS, ROLLBACK_STATUS = "UPDATE_IN_PROGRESS", "UPDATE_ROLLBACK_IN_PROGRESS"
 UPDATE_CLEANUP_STATUS = "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
 """The status of a stack whose update has succeeded, while CloudFormation deletes the resources that are no longer

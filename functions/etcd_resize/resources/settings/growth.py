@@ -5,13 +5,20 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
-from etcd_resize.engine.late_events import POLL_INTERVAL_SECONDS, STALE_STATUS_SECONDS
+from etcd_resize.engine.late_events import POLL_INTERVAL_SECONDS
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Refuse, Wait
-from etcd_resize.model.records import UPDATE_STATUS, ManagedMember, StackDescription, State, StoredSettings
+from etcd_resize.model.records import (
+    STALE_STATUS_SECONDS,
+    UPDATE_STATUS,
+    ManagedMember,
+    StackDescription,
+    State,
+    StoredSettings,
+)
 from etcd_resize.model.report import StoredMember
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
