@@ -241,6 +241,16 @@ def test_new_domain_leads_to_the_voters_that_a_rollback_has_left_behind() -> Non
     machine.recover_and_resize()
 
 
+def test_status_names_the_member_that_a_removal_in_flight_has_taken_after_the_rollback() -> None:
+    """Nothing has recorded the removal, and one voter is left, so status cannot rule out ``--force-new-cluster``."""
+    machine = create_machine(ClusterSize="2", ProtectMachines="false")
+    machine.update_stack({"Replace1": "green", "Domain": "off"})
+    machine.update_stack({"Replace2": "green"}, [At("Cluster", Cancel(), checkpoint=13)])
+    assert machine.exceptions == {checks.CHANGE_IN_FLIGHT}
+    (finding,) = checks.run_status(machine.deployer)
+    assert (finding.kind, finding.members) == ("split", ("etcd-2",))
+
+
 # --- The checks can fail ---
 
 

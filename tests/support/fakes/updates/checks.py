@@ -117,6 +117,7 @@ def is_reported(promise: Promise, findings: Iterable[Finding]) -> bool:
     """Return whether one of the findings of ``status`` says that this promise is broken."""
     return any(
         finding.kind in FINDING_KINDS[promise]
+        or (promise == "members" and finding.kind == "split" and "no longer lists it" in finding.text)
         or (promise == "certificates" and "certificate of" in finding.text)
         for finding in findings
     )
