@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from random import Random
 from typing import get_args
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import Phase, given, settings
@@ -28,6 +29,7 @@ from tests.support.fakes.updates.incidents import (
     FailMember,
     LoseResponse,
     OutdatedStatus,
+    RecoverMembers,
     RunSchedule,
 )
 from tests.support.fakes.updates.shrinking import shrink_failure
@@ -249,6 +251,24 @@ def test_status_names_the_member_that_a_removal_in_flight_has_taken_after_the_ro
     assert machine.exceptions == {checks.CHANGE_IN_FLIGHT}
     (finding,) = checks.run_status(machine.deployer)
     assert (finding.kind, finding.members) == ("split", ("etcd-2",))
+
+
+def test_late_event_does_not_silence_a_rollback_that_follows_an_incomplete_one() -> None:
+    """The first rollback leaves the digest of its failed update, and the second one sees an outdated status."""
+    machine = create_machine(ClusterSize="1")
+    machine.update_stack(
+        {"TlsAuthorities": "1,2", "ProtectMachines": "false"}, [At("Cluster", FailMember(0))]
+    )
+    machine.cause_incident(RecoverMembers())
+    incidents = [
+        At("launched", Mock(strike=lambda deployer: deployer.world.clock.sleep(40))),
+        At("Cluster", Cancel()),
+        At("rollback", OutdatedStatus()),
+        At("Cluster rollback", Mock(strike=deployment.Deployer.end_outages), checkpoint=1),
+        At("Cluster rollback", DeliverLate(), checkpoint=1),
+    ]
+    machine.update_stack({"Domain": "off"}, incidents)
+    assert machine.deployer.status == "UPDATE_ROLLBACK_COMPLETE"
 
 
 # --- The checks can fail ---
