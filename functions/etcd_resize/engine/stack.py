@@ -186,6 +186,15 @@ class Stack:
         others = self._find_other_members(state) if has_joined else self.settings.endpoints
         return self.connect_to_endpoints((*state.endpoints, *extra_endpoints, *others), renew=renew)
 
+    def try_to_read_view(self) -> ClusterView | None:
+        """Return the current view of the stack's cluster, or None if that cluster does not respond."""
+        try:
+            view = self.connect(self.state).view()
+        except (Refused, Retryable) as reason:
+            logger.warning("cannot read the cluster's members: %s", reason)
+            return None
+        return view if view.cluster_id == self.state.cluster_id else None
+
     def _find_other_members(self, state: State) -> tuple[str, ...]:
         """Return the client URLs of the cluster's members outside this stack.
 

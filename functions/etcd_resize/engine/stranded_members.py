@@ -7,18 +7,14 @@ protection can stop it. A member that could not be removed by then is stranded. 
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
-from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import ManagedMember
-
-logger = logging.getLogger(__name__)
 
 
 def record_forgotten_members(executor: StepExecutor) -> None:
@@ -33,7 +29,7 @@ def record_forgotten_members(executor: StepExecutor) -> None:
         for previous in executor.request.previous_members
         if previous.identity.address not in known
     ]
-    view = _try_to_read_view(stack) if unknown else None
+    view = stack.try_to_read_view() if unknown else None
     for previous in unknown:
         is_listed = view and view.find_member_by_url(previous.identity.peer_url)
         if is_listed or previous.identity.client_url in stack.state.external_endpoints:
@@ -51,7 +47,7 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
     if not stranded:
         return
     executor.wait_for_interrupted_change()  # The failed update may still add a member, or lift a protection.
-    if (view := _try_to_read_view(stack)) and view.has_quorum:
+    if (view := stack.try_to_read_view()) and view.has_quorum:
         stranded = [managed for managed in stranded if view.find_member_by_url(managed.identity.peer_url)]
     errors: dict[str, Refused | Retryable] = {}
     for managed in stranded:
@@ -64,16 +60,6 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
         cause = next(iter(errors.values()))
         text = "; ".join(filter(None, (reason, cause.problem.text, f"{', '.join(errors)} may still vote")))
         raise Refused(text, f"fix this, then run {REPAIR_COMMAND}") from cause
-
-
-def _try_to_read_view(stack: Stack) -> ClusterView | None:
-    """Return the current view of the stack's cluster, or None if that cluster does not respond."""
-    try:
-        view = stack.connect(stack.state).view()
-    except (Refused, Retryable) as reason:
-        logger.warning("cannot read the cluster's members: %s", reason)
-        return None
-    return view if view.cluster_id == stack.state.cluster_id else None
 
 
 def _is_out_of_reach_of_cleanup(stack: Stack, managed: ManagedMember) -> bool:

@@ -17,7 +17,7 @@ from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
 from etcd_resize.maintenance.member_logs import LogSaver
@@ -88,12 +88,7 @@ def finish_update(executor: StepExecutor, publisher: DnsPublisher, view: Cluster
 
 def try_to_read_view(stack: Stack) -> ClusterView | None:
     """Return the current view of the cluster, or None if it is unavailable or no DNS record depends on it."""
-    try:
-        view = stack.connect(stack.state).view() if stack.state.dns_names else None
-    except (Refused, Retryable) as reason:
-        logger.warning("cannot read the cluster's voters: %s", reason)
-        return None
-    return view if view and view.cluster_id == stack.state.cluster_id else None
+    return stack.try_to_read_view() if stack.state.dns_names else None
 
 
 def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollback: bool) -> Attributes:
@@ -145,9 +140,8 @@ def _add_dns_names_and_find_obstacle(
             "Not all members have their DNS names in their certificates, so replace those that Outdated lists"
         )
     are_unresolvable = publisher.are_names_unresolvable(executor.deadline, is_rollback=is_rollback)
-    if (
-        are_unresolvable != stack.state.dns_names_unresolvable
-    ):  # The command needs this while the outputs are missing.
+    # The command needs this while the outputs are missing.
+    if are_unresolvable != stack.state.dns_names_unresolvable:
         stack.lock.write_state(replace(stack.state, dns_names_unresolvable=are_unresolvable))
     if are_unresolvable:
         return f"{domain} does not resolve in the VPC, so check its DNS settings, and deploy a change"
