@@ -232,9 +232,8 @@ def _deploy_role_stack(
         except WaiterError as error:
             raise CommandError(explain_last_failure(account, created["StackId"])) from error
         return
-    watcher = StackWatcher(
-        account, stack
-    )  # A waiter of boto3 could report the result of the previous operation.
+    # A waiter of boto3 could report the result of the previous operation.
+    watcher = StackWatcher(account, stack)
     try:
         client.update_stack(StackName=stack.id, **arguments)
     except ClientError as error:

@@ -42,9 +42,8 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
     A finding keeps its actions only if their commands would be accepted now. The first one that has any is therefore
     the next step.
     """
-    if (
-        situation.status == "DELETE_FAILED"
-    ):  # All other remedies need an update of the stack, or its functions.
+    # All other remedies need an update of the stack, or its functions.
+    if situation.status == "DELETE_FAILED":
         return [_check_actions(finding, situation) for finding in stack.check_stack_status(situation)]
     findings = [*_run_checks(situation)]
     if dead_end := find_dead_end(situation):

@@ -85,9 +85,8 @@ def handler(event: object, context: Any) -> None:
     InvalidRequest, without sending a response, if any other event does not come from CloudFormation.
     """
     if isinstance(event, dict) and KEEP_ACTIVE_EVENT.items() <= event.items():
-        if zone := event.get(
-            "zone"
-        ):  # The permissions boundary may have denied this when the zone was created.
+        # The permissions boundary may have denied this when the zone was created.
+        if zone := event.get("zone"):
             _limit_negative_ttl(zone)
         return
     response.check_event_origin(
