@@ -19,6 +19,8 @@ from etcd_resize.model.specs import ADVERTISED_NAME, DEFAULT_ROOT_DEVICE, Archiv
 
 MEMBER_NUMBERS = range(1, 8)
 """The numbers that the members of a stack can have."""
+OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
+"""The two replacement markers. A member and its replacement have opposite ones."""
 AUTOMATIC_REPLACEMENT_PARAMETER = "AutomaticReplacement"
 """The stack parameter that the stack itself and ``etcd-resize`` change in order to replace members."""
 _ALL_MEMBERS = "all"

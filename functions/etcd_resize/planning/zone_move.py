@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, get_record_key
+from etcd_resize.model.records import OPPOSITE_MARKER
 from etcd_resize.planning.dns import build_dns_records
 
 
@@ -114,7 +115,7 @@ def list_foreign_names(
     own_keys = {
         key
         for member in members
-        for marker in ("blue", "green")
+        for marker in OPPOSITE_MARKER
         for key in (
             *map(get_record_key, build_dns_records(replace(member, marker=marker), tls=tls)),
             (member.domain, "NS", ""),

@@ -14,12 +14,12 @@ from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.maintenance.healing import build_replacement_parameters
 from etcd_resize.model.records import (
     MEMBER_NUMBERS,
+    OPPOSITE_MARKER,
     AutomaticReplacement,
     ReplacementMarkers,
     StackDescription,
 )
 from etcd_resize.planning.replacement.markers import (
-    OPPOSITE_MARKER,
     compute_next_markers,
     format_replace_all_output,
     format_replace_one_output,

@@ -14,7 +14,7 @@ from etcd_resize.model.certificate_fields import find_uncovered_names, parse_cer
 from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
 from etcd_resize.model.membership import Identity, is_ip_address, parse_host
 from etcd_resize.model.name_check import ListedName, NameHistory, NameLookup
-from etcd_resize.model.records import StackDescription, State
+from etcd_resize.model.records import OPPOSITE_MARKER, StackDescription, State
 from etcd_resize.planning.dns import DNS_TTL_SECONDS, PROPAGATION_SECONDS
 
 SETTLING_SECONDS = PROPAGATION_SECONDS + DNS_TTL_SECONDS
@@ -114,9 +114,7 @@ def add_records(
 ) -> NameEvidence:
     """Return a copy of the evidence with the records that Route 53 has just listed."""
     own_names = list_expected_addresses(state, evidence.domain)
-    own_identifiers = {
-        f"{member.name}-{marker}" for member in state.dns_names for marker in ("blue", "green")
-    }
+    own_identifiers = {f"{member.name}-{marker}" for member in state.dns_names for marker in OPPOSITE_MARKER}
     addresses: dict[str, tuple[str, ...]] = {}
     foreign_names = set()
     for record in records:

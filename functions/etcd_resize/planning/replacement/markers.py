@@ -13,11 +13,10 @@ from collections.abc import Iterable, Mapping
 from etcd_resize.model.records import (
     AUTOMATIC_REPLACEMENT_PARAMETER,
     MEMBER_NUMBERS,
+    OPPOSITE_MARKER,
     AutomaticReplacement,
     ReplacementMarkers,
 )
-
-OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
 
 
 def compute_next_markers(
