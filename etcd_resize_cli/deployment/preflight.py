@@ -14,8 +14,10 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.queries import list_domain_records, list_private_zones, list_stack_resources, parse_image
 from etcd_resize.errors import Problem
-from etcd_resize.model.dns import get_record_key
+from etcd_resize.model.dns import MemberNames
+from etcd_resize.model.records import MEMBER_NUMBERS
 from etcd_resize.planning.rules import find_volume_size_warning
+from etcd_resize.planning.zone_move import list_foreign_names
 from etcd_resize_cli.cloud import denials, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
@@ -215,7 +217,7 @@ def _check_dns_conflicts(
             text = f"the VPC has a hosted zone {domain} already"
             remedy = f"set HostedZoneId={zone.id}" if keeps_domain else remedy
         elif zone.contains(domain) and (
-            hidden := _list_names_in_domain(account, zone.id, domain, skip_members=has_own_records)
+            hidden := _list_names_in_domain(account, zone.id, domain, before if has_own_records else None)
         ):
             text = f"the stack's zone {domain} would hide {hidden[0]} of the zone {zone.name} from the VPC"
         else:
@@ -239,16 +241,22 @@ def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -
     )
 
 
-def _list_names_in_domain(account: Account, zone: str, domain: str, *, skip_members: bool) -> list[str]:
+def _list_names_in_domain(
+    account: Account, zone: str, domain: str, own_parameters: ParameterValues | None
+) -> list[str]:
     """Return the record names of a hosted zone that equal ``domain`` or lie below it.
 
-    ``skip_members`` leaves out the records of the domain's members, which move to the new zone.
+    ``own_parameters`` are the stack's parameters if its members have their records in that zone. Those records are
+    left out, because they move to the new zone.
     """
-    with suppress(ClientError):  # The zone may belong to another account.
-        keys = map(get_record_key, list_domain_records(account.client("route53"), zone, domain))
-        return [
-            name.replace("\\052", "*")
-            for name, _, identifier in keys
-            if not (skip_members and identifier.endswith(("-blue", "-green")))
-        ]
-    return []
+    try:
+        records = list_domain_records(account.client("route53"), zone, domain)
+    except ClientError:  # The zone may belong to another account.
+        return []
+    parameters = own_parameters or {}
+    members = [
+        MemberNames(zone, domain, f"{parameters.get('ClusterName', 'etcd')}-{number}", "blue", address="")
+        for number in (MEMBER_NUMBERS if own_parameters else ())
+    ]
+    names = list_foreign_names(records, members, tls=parameters.get("Tls") != "off")
+    return [name.replace("\\052", "*") for name in names]

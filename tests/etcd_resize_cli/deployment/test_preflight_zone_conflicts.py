@@ -65,3 +65,25 @@ def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
     before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
     problems = preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)
     assert [expected in str(problem) for problem in problems] == [True] * bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("domain", "member_name", "hidden_name"),
+    [("b.etcd.corp", "etcd-1", "etcd-1.b.etcd.corp"), ("etcd.corp", "orders-1", "orders-1.etcd.corp")],
+)
+def test_move_into_the_stacks_own_zone_is_refused_if_it_would_hide_another_cluster(
+    monkeypatch: pytest.MonkeyPatch, domain: str, member_name: str, hidden_name: str
+) -> None:
+    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
+    account = Mock()
+    account.client().list_hosted_zones_by_vpc.return_value = {
+        "HostedZoneSummaries": [{"Name": "corp.", "HostedZoneId": "Z1"}]
+    }
+    records = [
+        *build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "green", "10.0.0.1"), tls=True),
+        *build_dns_records(MemberNames("Z1", domain, member_name, "blue", "10.0.0.2"), tls=True),
+    ]
+    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
+    before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
+    (problem,) = preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)
+    assert f"would hide {hidden_name} of the zone corp" in problem.text
