@@ -31,9 +31,9 @@ identify_command() {
 # in which the file `command` holds the command without its signature.
 run_command() {
     local name
-    work_dir=$(mktemp -d "$RUNTIME_DIR/request.XXXXXX") || refuse "there is no memory left in $RUNTIME_DIR"
+    work_dir=$(mktemp -d "$RUNTIME_DIR/request.XXXXXX") || refuse "cannot write to $RUNTIME_DIR"
     trap 'rm -rf "$work_dir"' EXIT
-    printf '%s' "$request" >"$work_dir/command" || refuse "there is no memory left in $RUNTIME_DIR"
+    printf '%s' "$request" >"$work_dir/command" || refuse "cannot write to $RUNTIME_DIR"
     if uses_tls; then
         unwrap_signed_command "$work_dir"
         name=$(identify_command "$work_dir/command")

@@ -35,7 +35,7 @@ set +f
 name=$1 ETCD_INITIAL_CLUSTER=$2 ETCD_INITIAL_CLUSTER_TOKEN=$3 source=$4 expected_sha256=$5 revision_bump=$6
 accept_if_repeated
 acquire_staging_lock || refuse "another snapshot is being staged"
-report_result running || refuse "there is no memory left in $RUNTIME_DIR"
+report_result running || refuse "cannot write to $RUNTIME_DIR"
 accept_and_continue
 # If the memory runs out, the kernel must kill this script's programs rather than etcd.
 echo "$MAX_OOM_SCORE" >/proc/self/oom_score_adj

@@ -37,8 +37,8 @@ require_bucket_url "$url" "$LOG_UPLOADS"
 exec 8>"$RUNTIME_DIR/log-upload.lock"
 flock --wait "$LOCK_TIMEOUT_SECONDS" 8 || refuse "another upload of the log is still running"
 archive=$work_dir/log.gz
-{ print_newest_lines || echo "-- The log is missing, because there is no memory left in $RUNTIME_DIR. --"; } |
-    gzip >"$archive" || refuse "there is no memory left in $RUNTIME_DIR"
+{ print_newest_lines || echo "-- The log is missing, because it cannot be written to $RUNTIME_DIR. --"; } |
+    gzip >"$archive" || refuse "cannot write to $RUNTIME_DIR"
 archive_bytes=$(wc -c <"$archive")
 if ! output=$(upload_stream "$url" "$archive_bytes" "$UPLOAD_TIMEOUT_SECONDS" <"$archive" 2>&1); then
     refuse "$(summarize_failure "${output:-the bucket did not respond in time}")"
