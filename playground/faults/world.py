@@ -147,13 +147,14 @@ class FaultWorld(World):
     def delete_stack_and_leftover_instances(self) -> None:
         """Delete a stack that is no longer needed, and terminate any instances that the deletion leaves behind.
 
-        A failed scenario can leave an update running. It must end first, because it may be terminating instances.
+        A failed scenario can leave an update running. It must end first, because it may be terminating instances. If
+        it never ends, the stack stays, and only its instances go, so that the run can continue.
         """
         self.reset_control_files()
-        if self.exists:
-            with contextlib.suppress(TimeoutError):
+        with contextlib.suppress(TimeoutError):
+            if self.exists:
                 self.wait_for_stack_operation()
-        self.tear_down()
+            self.tear_down()
         for machine in self.machines:
             self.terminate_instance_and_delete_interfaces(machine.instance)
 
