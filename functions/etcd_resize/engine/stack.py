@@ -20,7 +20,7 @@ from typing import TypeAlias
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.certificates.authority import CA_DOCUMENT, FUNCTION_DOCUMENT, CertificateAuthority
-from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
+from etcd_resize.cloudformation.request import Request, Settings, hash_properties, parse_stored_settings
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
@@ -45,14 +45,30 @@ def with_published_etcd_releases(settings: Settings, published: ArchiveChecksums
     return replace(settings, version=replace(settings.version, published=published))
 
 
+def select_settings(stored: StoredSettings, digest: str) -> StoredSettings:
+    """Return the record with its previous properties restored if ``digest`` names those, and otherwise unchanged.
+
+    An event of ``Custom::EtcdCluster`` can meet the settings of another update: Lambda may repeat it during that
+    update, a late event may have overwritten its own, or their rollback may have failed. No later event would undo
+    what it did with them, such as a certificate for the wrong domain. Settings that a rollback has replaced are
+    never restored.
+    """
+    if stored.origin == "rollback" or digest != hash_properties(stored.previous_properties):
+        return stored
+    return replace(stored, properties=stored.previous_properties, previous_properties=stored.properties)
+
+
 class Stack:
     """The cluster of the stack whose stored state is under ``prefix``.
 
-    If ``settings`` is given, it is used instead of the stored settings.
+    If ``settings`` is given, it is used instead of the stored settings. ``digest`` names the settings that an event of
+    ``Custom::EtcdCluster`` expects. See ``select_settings``.
     """
 
-    def __init__(self, services: Services, prefix: str, settings: Settings | None = None) -> None:
-        self.services, self.prefix = services, prefix
+    def __init__(
+        self, services: Services, prefix: str, settings: Settings | None = None, *, digest: str = ""
+    ) -> None:
+        self.services, self.prefix, self._digest = services, prefix, digest
         self.cluster, self.name = prefix.partition("/")[0], prefix.rpartition("/")[2]
         self._lock: Lock | None = None
         if settings:
@@ -74,7 +90,7 @@ class Stack:
     def stored_settings(self) -> StoredSettings:
         """Return the settings record from the bucket. Raises Missing if there is none."""
         if stored := self.services.state_store.read_settings(self.prefix):
-            return stored
+            return select_settings(stored, self._digest)
         raise Missing(f"{self.prefix}/settings.json")
 
     @cached_property
@@ -101,7 +117,7 @@ class Stack:
         store = self.services.state_store
         (state, version), stored = store.read_state(self.prefix), store.read_settings(self.prefix)
         if version and stored:
-            self.stored_settings = stored
+            self.stored_settings = select_settings(stored, self._digest)
             return state
         names = {"state.json": version, "settings.json": stored}
         raise Missing(*(f"{self.prefix}/{name}" for name, exists in names.items() if not exists))

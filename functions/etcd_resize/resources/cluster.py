@@ -53,7 +53,7 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
     """
     deadline, waits = services.clock.monotonic() + budget, 0
     while True:
-        stack = Stack(services, request.prefix)
+        stack = Stack(services, request.prefix, digest=_get_settings_digest(request))
         stack.acquire_lock(request, partial(admit_cluster_event, services, request))
         try:
             return _handle_event_while_locked(stack, request, deadline)
@@ -186,8 +186,9 @@ def _build_desired_state(
 def _must_keep_protection(executor: StepExecutor) -> bool:
     """Return whether the voters must be protected, although the stored settings may say otherwise.
 
-    These settings can come from a late event, and this event then has the digest of the previous ones. If an update
-    that adds members is rolled back to release 0.10, that release trusts the restored ProtectMachines=true.
+    If this event has the digest of settings that were rolled back, the cleanup may terminate the members that it adds.
+    If an update that adds members is rolled back to release 0.10, that release trusts the restored
+    ProtectMachines=true.
     """
     stored = executor.stack.stored_settings
     if _get_settings_digest(executor.request) == hash_properties(stored.previous_properties):

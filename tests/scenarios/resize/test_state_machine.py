@@ -143,6 +143,16 @@ def test_late_settings_of_a_cancelled_update_do_not_change_the_certificates(
     assert not machine.update_stack({"ClusterSize": "2"})
 
 
+@pytest.mark.parametrize("cancelled", [{"Domain": "renamed.internal"}, {"TlsAuthorities": "1,2"}], ids=str)
+def test_repeated_event_does_not_apply_the_settings_of_a_cancelled_update(cancelled: dict[str, str]) -> None:
+    """Cluster has not received that update, so its rollback would not restore the certificates."""
+    machine = create_machine(ClusterSize="1")
+    (member,) = machine.world.machines.values()
+    before = member.certificate, member.authorities
+    machine.update_stack(cancelled, [At("launched", Cancel()), At("rollback", DeliverAgain(age=1))])
+    assert (member.certificate, member.authorities) == before
+
+
 def test_late_move_to_another_subnet_adds_no_member_that_the_cleanup_terminates() -> None:
     machine = create_machine(ProtectMachines="false")
     machine.world.etcd.history.clear()
@@ -233,6 +243,17 @@ def test_update_that_sees_the_status_of_an_earlier_rollback_replaces_no_member()
         {"ProtectMachines": "false"}, [At("Settings", OutdatedStatus(), checkpoint=1)]
     )
     assert machine.deployer.revision.entries == entries
+
+
+def test_advice_after_a_late_rollback_of_an_upgrade_works_although_an_earlier_replacement_is_late() -> None:
+    machine = create_machine(ClusterSize="4")
+    incidents = [At("Settings", OutdatedStatus()), At("Cluster", Cancel())]
+    machine.update_stack({"AutomaticReplacement": "1-4"}, incidents)
+    machine.update_stack(
+        {"EtcdVersion": "3.7.4", "Members": "green", "ClusterSize": "1"}, [At("Watch", Cancel())]
+    )
+    machine.recover_and_resize()
+    assert machine.deployer.revision.parameters["EtcdVersion"] == "3.7.4"
 
 
 def test_new_domain_leads_to_the_voters_that_a_rollback_has_left_behind() -> None:
