@@ -139,23 +139,28 @@ def _find_evidence_of_lateness(
         return _judge_cluster_event(services, request, status, stored, state)
     if stored and status == ROLLBACK_STATUS and are_settings_left_behind_by_rollback(request, stored):
         return Overtaken("this event has arrived after the rollback of its settings")
-    if (
-        stored
-        and status not in {None, ROLLBACK_STATUS}
-        and _restores_applied_settings(services, request, stored)
-    ):
-        # Only a rollback that sees its own status records the evidence against the events of the failed update.
-        return Retryable("this event looks like a rollback, so the stack's status may be outdated")
+    if stored and status and _contradicts_status(services, request, status, stored):
+        # The events that follow rely on this status, too, to tell an update from a rollback.
+        return Retryable(f"this event does not fit the status {status}, which may be outdated")
     return None
 
 
-def _restores_applied_settings(services: Services, request: Request, stored: StoredSettings) -> bool:
-    """Return whether a new event asks for the settings that the cluster has already applied, as a rollback does."""
-    return (
-        stored.origin == "update"
-        and stored.lock.event_id != request.event_id
-        and hash_properties(request.raw_properties)
-        == services.state_store.read_state(request.prefix)[0].digest
+def _contradicts_status(services: Services, request: Request, status: str, stored: StoredSettings) -> bool:
+    """Return whether a new event of the settings looks like an update during a rollback, or the reverse.
+
+    An update that is repeated asks for the settings that were rolled back. A rollback asks for those that the cluster
+    has applied, or for the previous ones after ``Custom::EtcdCluster`` has failed.
+    """
+    if stored.lock.event_id == request.event_id:
+        return False
+    digest = hash_properties(request.raw_properties)
+    if status == ROLLBACK_STATUS:
+        return digest in stored.rolled_back_digests
+    if stored.origin != "update":
+        return False
+    state = services.state_store.read_state(request.prefix)[0]
+    return digest == state.digest or (
+        state.lock.ended and request.raw_properties == stored.previous_properties
     )
 
 

@@ -53,7 +53,7 @@ def select_settings(stored: StoredSettings, digest: str) -> StoredSettings:
     what it did with them, such as a certificate for the wrong domain. Settings that a rollback has replaced are
     never restored.
     """
-    if stored.origin == "rollback" or digest != hash_properties(stored.previous_properties):
+    if digest in stored.rolled_back_digests or digest != hash_properties(stored.previous_properties):
         return stored
     return replace(stored, properties=stored.previous_properties, previous_properties=stored.properties)
 

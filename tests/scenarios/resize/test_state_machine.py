@@ -24,10 +24,12 @@ from tests.support.fakes.updates.__main__ import main
 from tests.support.fakes.updates.deployment import At
 from tests.support.fakes.updates.incidents import (
     Cancel,
+    Crash,
     DeliverAgain,
     DeliverLate,
     FailMember,
     LoseResponse,
+    Outage,
     OutdatedStatus,
     RecoverMembers,
     RunSchedule,
@@ -210,7 +212,7 @@ def test_late_event_with_terminated_instances_does_not_silence_a_later_rollback(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The first rollback does not wait for its status, and so records nothing against the settings of that event."""
-    monkeypatch.setattr("etcd_resize.engine.late_events._restores_applied_settings", lambda *_: False)
+    monkeypatch.setattr("etcd_resize.engine.late_events._contradicts_status", lambda *_: False)
     machine = create_machine()
     machine.update_stack(
         {"StabilizationSeconds": "1"}, [At("Cluster", Cancel()), At("rollback", OutdatedStatus())]
@@ -290,6 +292,52 @@ def test_late_event_does_not_silence_a_rollback_that_follows_an_incomplete_one()
     ]
     machine.update_stack({"Domain": "off"}, incidents)
     assert machine.deployer.status == "UPDATE_ROLLBACK_COMPLETE"
+
+
+def test_late_copy_of_a_rollback_does_not_flip_a_marker() -> None:
+    """The copy continues after the rollback has ended, and would take itself for an update."""
+    machine = create_machine()
+    entries = machine.deployer.revision.entries
+    incidents = [At("launched", Cancel()), At("Settings rollback", DeliverAgain(checkpoints=1))]
+    machine.update_stack({"AutomaticReplacement": "1-2"}, incidents)
+    assert not machine.update_stack({"StabilizationSeconds": "1"})
+    assert machine.deployer.revision.entries == entries
+
+
+def test_repeated_update_that_sees_the_status_of_its_rollback_fails_like_an_update() -> None:
+    machine = create_machine()
+    changes = {"Replace1": "green"}
+    machine.update_stack(changes, [At("Watch", Cancel())])
+    incidents = [At("Settings", OutdatedStatus()), At("launched", FailMember(1, stops_instance=True))]
+    assert "is not healthy" in machine.update_stack(changes, incidents)
+
+
+def test_late_twin_of_the_settings_does_not_keep_the_certificates_of_a_cancelled_domain() -> None:
+    machine = create_machine(ClusterSize="1")
+    changes = {"Domain": "renamed.internal"}
+    machine.update_stack(changes, [At("Settings", Cancel())])
+    machine.update_stack(
+        changes, [At("Watch", Cancel()), At("Settings rollback", DeliverLate(), checkpoint=2)]
+    )
+    assert not checks.find_broken_promises(machine.deployer)
+
+
+def test_retried_settings_respond_although_a_late_event_has_taken_their_lock() -> None:
+    machine = create_machine(ClusterSize="1")
+    machine.update_stack({"ProtectMachines": "false"}, [At("Settings", Cancel())])
+    incidents = [At("Settings", Crash(), checkpoint=1), At("Settings", DeliverLate(), checkpoint=1)]
+    assert "another event has changed the settings" in machine.update_stack({"ClusterSize": "2"}, incidents)
+    assert not machine.update_stack({"ClusterSize": "2"})
+
+
+def test_rollback_of_a_new_domain_completes_during_an_outage_although_it_first_sees_the_update() -> None:
+    """Cluster records the new members and their settings before it fails for the lack of their names."""
+    machine = create_machine()
+    incidents = [At("Cluster", Outage("Route 53"), checkpoint=8), At("rollback", OutdatedStatus())]
+    assert "cannot call Route 53" in machine.update_stack(
+        {"ClusterSize": "5", "Domain": "renamed.internal"}, incidents
+    )
+    assert not machine.deployer.has_rollback_failed
 
 
 # --- The checks can fail ---

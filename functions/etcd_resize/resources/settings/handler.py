@@ -105,7 +105,7 @@ def handle_settings_resource(services: Services, request: Request, budget: float
                 return roll_back_settings_only(services, request)
             raise
     record = _record_origin(request, record, previous, rolls_back=rolls_back)
-    write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
+    record = write_settings_if_lock_held(services, prefix, replace(record, lock=lock), previous)
     return _build_response_attributes(request, settings, record.markers, record.warnings)
 
 
@@ -123,7 +123,7 @@ def roll_back_settings_only(services: Services, request: Request) -> Attributes:
     if previous and previous.properties != request.raw_properties:
         record = _build_rolled_back_record(services, request, settings, previous, markers)
         record = _record_origin(request, record, previous, rolls_back=True)
-        write_settings_if_lock_held(services, request.prefix, replace(record, lock=lock))
+        record = write_settings_if_lock_held(services, request.prefix, replace(record, lock=lock), previous)
         markers = record.markers
     return _build_response_attributes(request, settings, markers)
 
