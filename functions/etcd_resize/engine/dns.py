@@ -308,7 +308,11 @@ class DnsPublisher:
         upserts = (*changes.missing, *changes.wrong, *(changes.correct if rewrite else ()))
         if not (upserts or changes.obsolete):
             return None
-        if is_guess and members[0].domain in names:
+        # The first records of a new domain lead to a requested member, which may never have joined.
+        is_placeholder = members[0].domain not in self._initial_names and addresses.isdisjoint(
+            self._listed_addresses
+        )
+        if is_guess and members[0].domain in names and not is_placeholder:
             return Refused("no quorum has answered, so the voters are unknown", RETRY_LATER_REMEDY)
         self._stack.lock.check_held()  # Route 53 can take seconds to list the records.
         try:

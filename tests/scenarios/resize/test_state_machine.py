@@ -340,6 +340,16 @@ def test_rollback_of_a_new_domain_completes_during_an_outage_although_it_first_s
     assert not machine.deployer.has_rollback_failed
 
 
+def test_names_that_move_without_a_quorum_lead_to_the_voter_that_a_rollback_has_left_behind() -> None:
+    machine = create_machine(ClusterSize="1")
+    machine.update_stack(LATE_UPGRADE, [At("Watch", Cancel())])
+    machine.update_stack({"Domain": "etcd.internal", "HostedZoneId": "Z1"}, [At("launched", FailMember(0))])
+    assert (
+        machine.world.route53.zones["Z1"].list_addresses("etcd.internal")
+        == machine.world.etcd.voters[0].hosts
+    )
+
+
 # --- The checks can fail ---
 
 

@@ -228,7 +228,8 @@ class ResizeStateMachine:
         old = deployer.revision
         reason = deployer.update_stack(changes, incidents)
         new = deployer.revision
-        if new.zone_id == generation.UNUSED_ZONE_ID and not deployer.struck:
+        # A zone that a failed cleanup has left can still answer for the names.
+        if new.zone_id == generation.UNUSED_ZONE_ID and not (deployer.struck or deployer.uncleaned_revisions):
             assert new.domain != old.domain or new.zone_id == old.zone_id, "the names have left the VPC"
             assert new.cluster == old.cluster or new.cluster_attributes["Warnings"] != "none", (
                 "no warning says that the names do not resolve"
