@@ -14,6 +14,7 @@ from playground.faults.histories import changes, injections
 from playground.faults.histories.advice import follow_advice
 from playground.faults.histories.generation import History, Step
 from playground.faults.histories.schedules import start_update_and_fire_schedules
+from playground.faults.names import NameCheck, NameExemption
 from playground.faults.runner import WRITE_PAUSE_SECONDS
 from playground.faults.world import FaultWorld
 from playground.load.client_bundle import get_bucket_name
@@ -26,6 +27,10 @@ MIN_REDUNDANT_SIZE = 3
 """A smaller cluster loses its quorum with any machine."""
 DESCRIPTION_DELAY_SECONDS = 10
 """How outdated the awkward CloudFormation's descriptions are. This is shorter than the time in which checks settle."""
+UNREADABLE_STATE = NameExemption(
+    (NameCheck.VOTERS_PUBLISHED, NameCheck.NO_STALE_RECORDS),
+    "Without its state, the function changes no record, and the cleanup follows only when the rollback is continued.",
+)
 
 
 @dataclass(frozen=True)
@@ -129,7 +134,7 @@ class HistoryRunner:
         # The advice could hide the damage, so clients must be able to find the cluster before anybody follows it.
         if not is_outage or world.has_quorum():
             world.run_health_check()
-            checks.check_names(world)
+            checks.check_names(world, UNREADABLE_STATE if self._has_rollback_lacked_state(step) else None)
         if repairs and not world.problems:
             follow_advice(world, self._log_detail)
         if repairs and not world.problems:
@@ -140,6 +145,12 @@ class HistoryRunner:
             checks.check_writes(world, lost, failures, is_outage=is_outage)
         world.observations = self._stream.observer.history[max(first_observation - 1, 0) :]
         checks.check_past_events(world, pauses=has_struck)
+
+    def _has_rollback_lacked_state(self, step: Step) -> bool:
+        """Return whether the rollback has failed while the function could not read the stored state."""
+        injection = step.injection
+        is_unreadable = isinstance(injection, injections.FailAwsCalls) and "state.json" in injection.match
+        return is_unreadable and self._world.status == "UPDATE_ROLLBACK_FAILED"
 
     def _run_update(self, step: Step, parameters: Mapping[str, str]) -> bool:
         """Run the update, remove its fault afterwards, and return whether that fault has struck.

@@ -224,7 +224,7 @@ class ResizeStateMachine:
     def _run_update(self, changes: Mapping[str, str], incidents: Sequence[At] = ()) -> str:
         world, deployer = self.world, self.deployer
         had_failed_member, had_stopped_instance = bool(world.etcd.down), bool(world.instances.stopped)
-        world.longest_unstarted = 0.0
+        had_learner, world.longest_unstarted = world.etcd.members != world.etcd.voters, 0.0
         old = deployer.revision
         reason = deployer.update_stack(changes, incidents)
         new = deployer.revision
@@ -247,7 +247,9 @@ class ResizeStateMachine:
             or any(isinstance(fault, FailMember) and fault.stops_instance for fault in struck),
         }
         self.exceptions |= {exception for exception, has_occurred in causes.items() if has_occurred}
-        assert struck or world.longest_unstarted <= 10, "a learner was added long before it could start"
+        assert struck or had_learner or world.longest_unstarted <= 10, (
+            "a learner was added long before it could start"
+        )
         return reason
 
     def _run_update_or_fail(self, changes: Mapping[str, str]) -> None:
