@@ -186,6 +186,8 @@ class Request:
     """The members in the ``OldResourceProperties`` of an Update. The cleanup terminates those that are not desired."""
     previous_goal: str = ""
     """The ``goal`` of the event that has asked for the ``OldResourceProperties`` of an Update."""
+    previous_digest: str = ""
+    """The ``SettingsDigest`` in the ``OldResourceProperties`` of an Update."""
 
     @property
     def physical_id(self) -> str:
@@ -642,6 +644,7 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         raw_properties=omit_default_properties(raw) if isinstance(raw, Mapping) else (),
         previous_members=_parse_previous_members(old),
         previous_goal=_compute_previous_goal(resource_type, raw, old),
+        previous_digest=str(old.get("SettingsDigest", "")) if isinstance(old, Mapping) else "",
     )
 
 

@@ -46,19 +46,26 @@ _SENDING_STATUSES = frozenset(
 logger = logging.getLogger(__name__)
 
 
-def check_event_is_still_awaited(services: Services, request: Request, state: State | None = None) -> None:
+def check_event_is_still_awaited(
+    services: Services, request: Request, state: State | None = None
+) -> str | None:
     """Raise Overtaken if the event is a Create or an Update for which CloudFormation certainly no longer waits.
 
     ``state`` is the stored state for an event of ``Custom::EtcdCluster``, and None for one of the settings. Raises
     Refused for an event that cannot succeed, so that CloudFormation gets a response if it does wait.
+
+    Returns the stack's status under which the event is admitted, if it is known. Another answer could be older.
     """
     if request.action == "Delete":
-        return
+        return None
     deadline = services.clock.monotonic() + STALE_STATUS_SECONDS
-    while error := _find_evidence_of_lateness(services, request, state):
+    while True:
+        status = fetch_stack_status(services, request)
+        if not (error := _find_evidence_of_lateness(services, request, status, state)):
+            return status
         if services.clock.monotonic() >= deadline:
             if isinstance(error, Retryable):
-                return
+                return status
             raise error
         logger.info("checking again, because the evidence may be outdated: %s", error)
         services.clock.sleep(POLL_INTERVAL_SECONDS)
@@ -117,7 +124,7 @@ def _list_new_members(properties: ClusterProperties, state: State) -> list[Desir
 
 
 def _find_evidence_of_lateness(
-    services: Services, request: Request, state: State | None
+    services: Services, request: Request, status: str | None, state: State | None
 ) -> EtcdResizeError | None:
     """Return the error with which the event must end unless the evidence changes, or None if it may be awaited.
 
@@ -132,12 +139,11 @@ def _find_evidence_of_lateness(
         and properties.digest in stored.rolled_back_digests
     ):
         raise Overtaken("the update of this event has been rolled back")  # This cannot be outdated.
-    status = fetch_stack_status(services, request)
     if status and status not in _SENDING_STATUSES:
         return Overtaken(f"this event has arrived after its update, and the stack is in {status}")
     if stored and state:
         return _judge_cluster_event(services, request, status, stored, state)
-    if stored and status == ROLLBACK_STATUS and are_settings_left_behind_by_rollback(request, stored):
+    if stored and status == ROLLBACK_STATUS and _are_settings_left_behind_by_rollback(request, stored):
         return Overtaken("this event has arrived after the rollback of its settings")
     if stored and status and _contradicts_status(services, request, status, stored):
         # The events that follow rely on this status, too, to tell an update from a rollback.
@@ -164,7 +170,7 @@ def _contradicts_status(services: Services, request: Request, status: str, store
     )
 
 
-def are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
+def _are_settings_left_behind_by_rollback(request: Request, stored: StoredSettings) -> bool:
     """Return whether no rollback can be asking for the settings of this event.
 
     That is so if a rollback has already restored other settings, or if an earlier one has undone these.

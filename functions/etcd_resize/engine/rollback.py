@@ -6,7 +6,7 @@ The functions never refuse a rollback, but an event does not say that it is one.
   stack that uses the function from outside, as ``examples/one-more-member.yaml`` does.
 - **The stored state**, if the event returns to the previous settings or members. This is only a fallback for the
   settings, which a user can also change back. It is asked first for the members, because no later update can list
-  the instances of an earlier one.
+  the instances of an earlier one, and for an event that follows the rollback of its settings.
 """
 
 from __future__ import annotations
@@ -35,9 +35,32 @@ def fetch_stack_status(services: Services, request: Request) -> str | None:
 def ask_whether_stack_rolls_back(services: Services, request: Request) -> bool | None:
     """Return whether CloudFormation is rolling the event's stack back, or None if it does not answer.
 
+    It is not asked about an event that follows the rollback of its settings, because each answer can be outdated anew.
+    """
+    if _follows_rollback_of_settings(services, request):
+        return True
+    return is_rollback_status(fetch_stack_status(services, request))
+
+
+def _follows_rollback_of_settings(services: Services, request: Request) -> bool:
+    """Return whether the event changes ``SettingsDigest`` away from the settings that a rollback has just replaced."""
+    if not request.previous_digest:
+        return False
+    try:
+        stored = services.state_store.read_settings(request.prefix)
+    except Refused as reason:
+        logger.warning("cannot check whether the settings were rolled back: %s", reason)
+        return False
+    return bool(
+        stored and stored.origin == "rollback" and request.previous_digest in stored.rolled_back_digests
+    )
+
+
+def is_rollback_status(status: str | None) -> bool | None:
+    """Return whether a stack with this status is rolling back, or None if the status is unknown.
+
     A completed rollback sends no event, so that status is an outdated one from before the current operation.
     """
-    status = fetch_stack_status(services, request)
     return None if status is None else "ROLLBACK" in status and not status.endswith("_COMPLETE")
 
 

@@ -330,10 +330,13 @@ def test_retried_settings_respond_although_a_late_event_has_taken_their_lock() -
     assert not machine.update_stack({"ClusterSize": "2"})
 
 
-def test_rollback_of_a_new_domain_completes_during_an_outage_although_it_first_sees_the_update() -> None:
+@pytest.mark.parametrize("phase", ["rollback", "Cluster rollback"])
+def test_rollback_of_a_new_domain_completes_during_an_outage_although_it_sees_the_update(
+    phase: deployment.Phase,
+) -> None:
     """Cluster records the new members and their settings before it fails for the lack of their names."""
     machine = create_machine()
-    incidents = [At("Cluster", Outage("Route 53"), checkpoint=8), At("rollback", OutdatedStatus())]
+    incidents = [At("Cluster", Outage("Route 53"), checkpoint=8), At(phase, OutdatedStatus())]
     assert "cannot call Route 53" in machine.update_stack(
         {"ClusterSize": "5", "Domain": "renamed.internal"}, incidents
     )

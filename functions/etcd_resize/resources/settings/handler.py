@@ -15,7 +15,6 @@ from etcd_resize.cloudformation.request import (
 )
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine import new_members
-from etcd_resize.engine.late_events import are_settings_left_behind_by_rollback
 from etcd_resize.engine.rollback import ask_whether_stack_rolls_back, is_rollback_of_settings
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import MAX_PAST_EVENTS, Stack
@@ -58,13 +57,8 @@ def handle_settings_resource(services: Services, request: Request, budget: float
     if request.action == "Update" and request.previous_physical_id != prefix:
         previous_name = request.previous_physical_id.partition("/")[0]
         raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
-    previous, lock = lock_and_read_stored_settings(services, request)
+    previous, lock, rolls_back = lock_and_read_stored_settings(services, request)
     current_markers = get_current_replacement_markers(services, request, settings, previous)
-    rolls_back = ask_whether_stack_rolls_back(services, request) if previous else False
-    if rolls_back and previous and are_settings_left_behind_by_rollback(request, previous):
-        rolls_back = (
-            False  # The event was admitted under another status, so this one is from an earlier rollback.
-        )
     if previous and previous.properties == request.raw_properties:
         # This is a repeated event, or the rollback of an update that was refused here.
         record = replace(previous, markers=current_markers)
@@ -118,7 +112,7 @@ def roll_back_settings_only(services: Services, request: Request) -> Attributes:
     """
     settings = request.properties
     assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
-    previous, lock = lock_and_read_stored_settings(services, request)
+    previous, lock, _ = lock_and_read_stored_settings(services, request)
     markers = get_current_replacement_markers(services, request, settings, previous)
     if previous and previous.properties != request.raw_properties:
         record = _build_rolled_back_record(services, request, settings, previous, markers)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcd_resize.cloudformation.request import Request, hash_properties
 from etcd_resize.engine.late_events import check_event_is_still_awaited
-from etcd_resize.engine.rollback import fetch_stack_status
+from etcd_resize.engine.rollback import fetch_stack_status, is_rollback_status
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
     build_next_lock_record,
@@ -21,10 +21,11 @@ from etcd_resize.model.records import (
 
 def lock_and_read_stored_settings(
     services: Services, request: Request
-) -> tuple[StoredSettings | None, LockRecord]:
-    """Acquire the lock on the stack's settings in S3, and return the previous settings and the new lock.
+) -> tuple[StoredSettings | None, LockRecord, bool | None]:
+    """Acquire the lock on the stack's settings in S3, and return the previous settings, the lock, and ``rolls_back``.
 
-    The previous settings are None unless the event is an Update of a stack that has stored settings.
+    The previous settings are None unless the event is an Update of a stack that has stored settings. ``rolls_back`` is
+    whether the stack is rolling back, or None if CloudFormation does not answer.
 
     CloudFormation sends the event of a rollback while the function of the cancelled update may still be running.
     The lock is therefore written first, so that the older event can no longer write. Raises Overtaken if this event
@@ -34,15 +35,19 @@ def lock_and_read_stored_settings(
         stored = services.state_store.read_settings(request.prefix)
         # Ignore settings that an earlier stack with this name has left behind.
         if stored is None or stored.stack_id != request.stack_id:
-            return None, build_next_lock_record(LockRecord(), request, services.clock.time())
+            return None, build_next_lock_record(LockRecord(), request, services.clock.time()), False
         lock = _build_lock_unless_superseded(services, request, stored)
-        check_event_is_still_awaited(services, request)
+        status = check_event_is_still_awaited(services, request)
         # The check has read the settings again, so the condition of the write no longer refers to ``stored``.
         if services.state_store.read_settings(request.prefix) != stored:
             continue
         stored = replace(stored, lock=lock)
         if services.state_store.write_settings(request.prefix, stored):
-            return stored if request.action == "Update" else None, lock
+            return (
+                (stored, lock, is_rollback_status(status))
+                if request.action == "Update"
+                else (None, lock, False)
+            )
 
 
 def _build_lock_unless_superseded(services: Services, request: Request, stored: StoredSettings) -> LockRecord:
