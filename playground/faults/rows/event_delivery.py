@@ -141,7 +141,7 @@ def _send_delete_and_check_response(world: FaultWorld, mailbox: ResponseMailbox,
     nothing to delete.
     """
     response = world.send_custom_resource_event(mailbox, event)
-    refused = response.get("Status") == "FAILED" and "run etcd-resize repair" in response.get("Reason", "")
+    refused = response.get("Status") == "FAILED" and "settings.json" in response.get("Reason", "")
     is_expected = (
         refused if event["ResourceType"] == CLUSTER_RESOURCE_TYPE else response.get("Status") == "SUCCESS"
     )
