@@ -10,7 +10,7 @@ import urllib.request
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import chain, count
+from itertools import chain, cycle
 from pathlib import Path
 
 import pytest
@@ -26,7 +26,7 @@ from tests.support.processes.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, 
 # These helpers hold the assertions of whole stack tests, whose failures need pytest's explanations.
 pytest.register_assert_rewrite("tests.support.stacks")
 
-_subnets = count(1)
+_subnets = cycle(range(1, 256))
 
 settings.register_profile("few", deadline=None, max_examples=15, derandomize=True)
 settings.register_profile("many", deadline=None)
@@ -170,7 +170,7 @@ def each_etcd(request: pytest.FixtureRequest) -> Path:
 
 @pytest.fixture
 def addresses() -> list[str]:
-    """Return nine addresses that only this test uses, so that it receives no late packets from another test."""
+    """Return nine addresses that no recent test has used, so that this one receives no late packets from another."""
     number = next(_subnets)
     return [f"{TESTS_NETWORK}.{number}.{last}" for last in range(11, 20)]
 
