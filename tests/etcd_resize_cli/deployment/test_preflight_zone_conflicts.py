@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.model.dns import MemberNames
+from etcd_resize.errors import Problem
+from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.planning.dns import build_dns_records
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import preflight
@@ -39,6 +40,20 @@ def test_only_the_zone_of_the_failed_stack_is_ignored(
     ] * is_refused
 
 
+def check_move_into_own_zone(
+    monkeypatch: pytest.MonkeyPatch, zone_name: str, records: list[DnsRecord]
+) -> list[Problem]:
+    """Return the problems of a move out of the user's zone, which has this name and these records."""
+    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
+    account = Mock()
+    account.client().list_hosted_zones_by_vpc.return_value = {
+        "HostedZoneSummaries": [{"Name": zone_name, "HostedZoneId": "Z1"}]
+    }
+    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
+    before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
+    return [*preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)]
+
+
 @pytest.mark.parametrize(
     ("zone_name", "other_name", "expected"),
     [
@@ -54,16 +69,9 @@ def test_only_the_zone_of_the_failed_stack_is_ignored(
 def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
     monkeypatch: pytest.MonkeyPatch, zone_name: str, other_name: str, expected: str
 ) -> None:
-    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
-    account = Mock()
-    account.client().list_hosted_zones_by_vpc.return_value = {
-        "HostedZoneSummaries": [{"Name": zone_name, "HostedZoneId": "Z1"}]
-    }
     records = build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "blue", "10.0.0.1"), tls=True)
     records += [{"Name": other_name, "Type": "A"}] if other_name else []
-    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
-    before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
-    problems = preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)
+    problems = check_move_into_own_zone(monkeypatch, zone_name, records)
     assert [expected in str(problem) for problem in problems] == [True] * bool(expected)
 
 
@@ -74,16 +82,9 @@ def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
 def test_move_into_the_stacks_own_zone_is_refused_if_it_would_hide_another_cluster(
     monkeypatch: pytest.MonkeyPatch, domain: str, member_name: str, hidden_name: str
 ) -> None:
-    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
-    account = Mock()
-    account.client().list_hosted_zones_by_vpc.return_value = {
-        "HostedZoneSummaries": [{"Name": "corp.", "HostedZoneId": "Z1"}]
-    }
     records = [
         *build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "green", "10.0.0.1"), tls=True),
         *build_dns_records(MemberNames("Z1", domain, member_name, "blue", "10.0.0.2"), tls=True),
     ]
-    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
-    before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
-    (problem,) = preflight._check_dns_conflicts(account, "etcd", {**before, "HostedZoneId": ""}, before)
+    (problem,) = check_move_into_own_zone(monkeypatch, "corp.", records)
     assert f"would hide {hidden_name} of the zone corp" in problem.text
