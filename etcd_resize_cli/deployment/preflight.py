@@ -249,10 +249,10 @@ def _list_names_in_domain(
     ``own_parameters`` are the stack's parameters if its members have their records in that zone. Those records are
     left out, because they move to the new zone.
     """
-    try:
+    records = []
+    # The zone may belong to another account. That must not end the check of the VPC's other zones.
+    with denials.skip_on_error(f"check whether the stack's zone would hide names of the zone {zone}"):
         records = list_domain_records(account.client("route53"), zone, domain)
-    except ClientError:  # The zone may belong to another account.
-        return []
     parameters = own_parameters or {}
     members = [
         MemberNames(zone, domain, f"{parameters.get('ClusterName', 'etcd')}-{number}", "blue", address="")

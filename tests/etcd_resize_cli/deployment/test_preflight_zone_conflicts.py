@@ -5,10 +5,12 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import ClientError
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.planning.dns import build_dns_records
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import preflight
 
@@ -88,3 +90,24 @@ def test_move_into_the_stacks_own_zone_is_refused_if_it_would_hide_another_clust
     ]
     (problem,) = check_move_into_own_zone(monkeypatch, "corp.", records)
     assert f"would hide {hidden_name} of the zone corp" in problem.text
+
+
+def test_zone_whose_records_cannot_be_listed_is_reported_and_the_next_zone_is_checked(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
+    account = Mock()
+    account.client().list_hosted_zones_by_vpc.return_value = {
+        "HostedZoneSummaries": [
+            {"Name": "internal.", "HostedZoneId": "Z1"},
+            {"Name": "etcd.internal.", "HostedZoneId": "Z2"},
+        ]
+    }
+    account.client().get_paginator().paginate.side_effect = ClientError(
+        {"Error": {"Code": "Throttling", "Message": "Rate exceeded"}}, "ListResourceRecordSets"
+    )
+    denials.reset()
+    (problem,) = preflight._check_dns_conflicts(account, "etcd", {"Domain": "", "VpcId": "vpc-1"}, {})
+    denials.warn_about_skipped_steps()
+    assert problem.text == "the VPC has a hosted zone etcd.internal already"
+    assert "would hide names of the zone Z1, so the result is unknown" in capsys.readouterr().err
