@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -36,6 +37,11 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 WRITES_BEFORE_OUTAGE, MAX_LOST_WRITES = 500, 20
 """The number of writes before the outage, and how many of them may be lost: those of the last milliseconds."""
+FAILING_CURL = """#!/bin/sh
+case " $* " in *" {option} "*) echo 'curl: (28) Connection timed out' >&2; exit 28 ;; esac
+exec {curl} "$@"
+"""
+"""A curl that times out if it gets this option: ``-o`` for a download, or ``-T`` for an upload."""
 
 
 def test_repair_recovers_a_lost_quorum_with_its_data(
@@ -432,12 +438,15 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
 
     if playground.kind != "process":
         return
-    for machine in world.machines:
-        curl = machine.folder / "bin/curl"
-        curl.write_text("#!/bin/sh\necho 'curl: (28) Connection timed out' >&2\nexit 28\n")
-        curl.chmod(0o755)
-    printed = desk.run_commands([f"! etcd-resize restore {snapshot} --yes"])
-    assert "the cluster is unchanged: cannot take the last snapshot" in printed
-    assert (world.describe_members_by_id(), read_test_keys(world)) == (members, {b"kept"})
-    assert "is fine: 2 of 2" in desk.run_commands(["etcd-resize status"])
+    for failing_option, message in {
+        "-o": "no member can download and unpack the snapshot",
+        "-T": "the cluster is unchanged: cannot take the last snapshot",
+    }.items():
+        for machine in world.machines:
+            curl = machine.folder / "bin/curl"
+            curl.write_text(FAILING_CURL.format(option=failing_option, curl=shutil.which("curl")))
+            curl.chmod(0o755)
+        assert message in desk.run_commands([f"! etcd-resize restore {snapshot} --yes"])
+        assert (world.describe_members_by_id(), read_test_keys(world)) == (members, {b"kept"})
+        assert "is fine: 2 of 2" in desk.run_commands(["etcd-resize status"])
     world.resize(3)
