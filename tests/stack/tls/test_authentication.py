@@ -35,8 +35,9 @@ pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(400)]
 PASSWORD = 'n0-One:may_$ee"this"'  # noqa: S105 — what must be nowhere
 CHANGED_PASSWORD = PASSWORD[::-1]
 WRONG_CREDENTIAL = "another one altogether"
-SECRET_READER_ROLES = FUNCTIONS_BY_ROLE.keys() - {"Inside", "Network"}
-"""The roles that may read the secret. The proxy function receives the password with each call instead."""
+SECRET_READER_ROLES = FUNCTIONS_BY_ROLE.keys() - {"Inside", "Network", "Check"}
+"""The roles that may read the secret. The proxy function receives the password with each call instead, and the snapshot
+check function does not call the cluster."""
 SECRET_REFERENCE = "auth/json:SecretString:password"  # noqa: S105 — where it is, too
 
 
