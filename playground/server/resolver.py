@@ -5,10 +5,12 @@ Queries for all other names are refused, so that the client falls back to its ne
 
 from __future__ import annotations
 
+import socket
 import socketserver
 import struct
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +29,11 @@ MAX_UDP_RESPONSE_BYTES = 512
 """The maximum size of a response over UDP, unless the client allows more. The client retries over TCP for longer
 responses."""
 MAX_TCP_RESPONSE_BYTES = 65_535
+RECEIVE_BUFFER_BYTES = 16 << 20
+"""Room for the queries of a thousand clients that reconnect at once. Linux's default holds about 250 queries, and a
+client waits five seconds for one that was dropped."""
+SO_RCVBUFFORCE = 33
+"""Linux's socket option with which root can exceed ``net.core.rmem_max``. Python has no constant for it."""
 
 
 class Resolver:
@@ -119,6 +126,13 @@ def _build_rrset(question: dns.rrset.RRset, answer: Answer) -> dns.rrset.RRset:
 
 class _UdpServer(socketserver.ThreadingUDPServer):
     daemon_threads = True
+
+    def server_bind(self) -> None:
+        """Enlarge the receive buffer as far as this user may, and bind the socket."""
+        for option in (socket.SO_RCVBUF, SO_RCVBUFFORCE):
+            with suppress(PermissionError):
+                self.socket.setsockopt(socket.SOL_SOCKET, option, RECEIVE_BUFFER_BYTES)
+        super().server_bind()
 
 
 class _TcpServer(socketserver.ThreadingTCPServer):

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import socket
+from contextlib import ExitStack
 from typing import Any
 
+import dns.message
 import pytest
 
 from etcd_resize.aws.queries import build_change_batch
@@ -182,3 +185,17 @@ def test_slow_dns_keeps_a_change_pending_and_caches_a_miss(cloud: StackClient) -
         assert resolve_records(playground, "early.slow.internal") == ["10.0.0.1"]
     assert get_status(change_records("DELETE")) == "INSYNC"
     cloud.delete("slow")
+
+
+def test_every_query_is_answered_when_many_clients_reconnect_at_once(cloud: StackClient) -> None:
+    if not cloud.playground.in_vpc_prefix:
+        pytest.skip("only root can start the VPC's name server")
+    query = dns.message.make_query("etcd-1.etcd.internal", "A")
+    message, queries_per_client = query.to_wire(), 100
+    with ExitStack() as cleanup:
+        clients = [cleanup.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(20)]
+        for client in clients * queries_per_client:
+            client.sendto(message, (f"{cloud.playground.network}.0.2", 53))
+        for client in clients * queries_per_client:
+            client.settimeout(20)
+            assert query.is_response(dns.message.from_wire(client.recv(512)))
