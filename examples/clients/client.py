@@ -21,13 +21,15 @@ members = [
 ]
 
 
-def log_in(member):
+def log_in(member: etcd3gw.Etcd3Client) -> None:
+    """Get a new token from a member, and send it with all later requests."""
     user = {"name": os.environ["ETCD_USER"], "password": os.environ["ETCD_PASSWORD"]}
     answer = member.post(member.get_url("/auth/authenticate"), json=user)
     session.headers["Authorization"] = answer["token"]  # All members accept this token.
 
 
-def put(key, value, tries=4):
+def put(key: str, value: str, tries: int = 4) -> bool:
+    """Write a key, and try the next member after each failure."""
     try:
         return members[0].put(key, value)
     except Etcd3Exception:
