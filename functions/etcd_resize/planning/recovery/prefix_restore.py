@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.key_values import GuardedWrite, LiveKey
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
@@ -173,7 +173,7 @@ def estimate_growth(writes: Iterable[GuardedWrite]) -> int:
 def check_quorum(view: ClusterView) -> None:
     """Raise Retryable if the cluster has no quorum, because an election may still be in progress."""
     if wait := wait_if_no_quorum(view):
-        raise Retryable(wait.reason, f"run {REPAIR_COMMAND}")
+        raise Retryable(wait.reason, wait.remedy)
 
 
 def check_same_cluster(cluster_id: int, planned_cluster_id: int) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from etcd_resize.errors import Retryable
 from etcd_resize.model.key_values import GuardedWrite, deserialize_writes, group_writes, serialize_writes
 from etcd_resize.model.membership import (
     Alarm,
@@ -52,6 +55,15 @@ def test_alarm_is_an_obstacle_only_if_there_is_something_to_write(alarm: str) ->
     view = build_view(1, 1, alarm)
     assert alarm in str(prefix_restore.find_write_obstacle(view, [Batch("", 1, 1)], {}, 1000))
     assert prefix_restore.find_write_obstacle(view, [], {}, 1000) is None
+
+
+def test_refusal_without_a_visible_quorum_advises_status_before_a_repair() -> None:
+    """A blocked port looks like a lost quorum, but a repair does not help with it."""
+    view = build_view(1, 1)
+    hidden_members = tuple(replace(member, health=Health(serving=False)) for member in view.members)
+    with pytest.raises(Retryable) as refusal:
+        prefix_restore.check_quorum(replace(view, members=hidden_members, has_quorum=False))
+    assert refusal.value.problem.remedy.startswith("run etcd-resize status")
 
 
 def test_tally_names_only_the_first_keys_and_truncates_long_names() -> None:
