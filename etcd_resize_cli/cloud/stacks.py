@@ -337,16 +337,6 @@ def require_operable(stack: Stack) -> Stack:
     return stack
 
 
-def require_deletable(stack: Stack) -> Stack:
-    """Return the stack, or raise CommandError if termination protection prevents its deletion."""
-    if stack.has_termination_protection:
-        raise CommandError(
-            f"the stack {stack.name} has termination protection: first run etcd-resize deploy --termination-protection"
-            " off"
-        )
-    return stack
-
-
 def require_cluster_stack(account: Account, stack: Stack) -> None:
     """Raise CommandError if the stack is not an etcd cluster, because an update would delete all its resources.
 

@@ -20,11 +20,12 @@ from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.retained_resources import build_retain_option
 from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_deletable
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.deletion import last_snapshot, leftover_records, manual_steps, saved_data, unsaved_data
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deployment import failure_report, hcl, service_roles
 from etcd_resize_cli.diagnosis import members, summary
+from etcd_resize_cli.diagnosis.actions import AwsCommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.prompt import confirm_with_stack_name
@@ -45,8 +46,9 @@ def delete_cluster(
     The provider Lambda function takes a last snapshot during the deletion. ``force`` stands for
     ``--without-snapshot``, and deletes even a stack that can take no snapshot.
     """
-    stack = require_deletable(get_cluster_stack(account, name))
+    stack = get_cluster_stack(account, name)
     options = global_options.format_target()
+    _require_no_termination_protection(stack, options)
     deletion = _Deletion(account, stack, console, options, force=force)
     forecast = deletion.check_before_confirmation()
     console.print(_describe_deletion(stack, forecast, force=force))
@@ -210,6 +212,18 @@ class _Deletion:
             return
         if unsaved := unsaved_data.find_unsaved_instances(account, stack, earlier_state):
             self._refuse(f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}")
+
+
+def _require_no_termination_protection(stack: Stack, options: str) -> None:
+    """Raise CommandError if the stack is protected. Unlike a deployment, the advised call works in every status."""
+    if stack.has_termination_protection:
+        arguments = ("--no-enable-termination-protection", "--stack-name", stack.name)
+        action = AwsCommand(("cloudformation", "update-termination-protection", *arguments))
+        raise CommandError(
+            f"the stack {stack.name} has termination protection. To delete the stack, first turn that off:\n"
+            f"  {format_actions([action], options)}",
+            command=format_actions([action]),
+        )
 
 
 def _describe_unsaved_writes(instances: Sequence[MemberInstance]) -> str:

@@ -412,8 +412,12 @@ def test_only_a_forced_deletion_abandons_resources() -> None:
 
 def test_forced_deletion_respects_the_termination_protection_of_the_stack() -> None:
     account = DeletableAccount(status="DELETE_FAILED", has_termination_protection=True)
-    with pytest.raises(CommandError, match="has termination protection"):
-        account.run_delete("--without-snapshot")
+    with pytest.raises(CommandError, match="has termination protection") as refusal:
+        account.run_delete("--without-snapshot", "--region", "eu-west-1")
+    assert str(refusal.value).splitlines()[-1].strip() == (
+        "aws cloudformation update-termination-protection --no-enable-termination-protection --stack-name etcd"
+        " --region eu-west-1"
+    )
     assert account.instances["i-1"].is_protected
 
 
