@@ -28,6 +28,7 @@ from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES, print_notes_and_terminate
 from etcd_resize_cli.manual import format_reading_hints
 from etcd_resize_cli.streams import escape_output, filter_output, wrap_output
 from etcd_resize_cli.subcommands.catalog import (
@@ -46,8 +47,6 @@ from etcd_resize_cli.subcommands.parsers import (
     load_subcommand,
 )
 
-EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
-"""The error codes with which AWS rejects expired credentials."""
 EXPIRED_CREDENTIALS_MESSAGE = (
     "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status:"
     " with a service role, the change goes on"
@@ -122,6 +121,7 @@ def main(argv: list[str] | None = None) -> int:
     if argv is None:
         # Let ``etcd-resize … | head`` end without an error.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        signal.signal(signal.SIGTERM, print_notes_and_terminate)
         # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
         atexit.register(gc.freeze)
         for stream in (sys.stdout, sys.stderr):  # Documents and keys are UTF-8 in every locale.
@@ -224,8 +224,8 @@ def _run_command_and_report_errors(
         cause = (is_from_store and error.__cause__) or error
         record_run(text := denials.format_denial(cause) or _format_error(cause))
         print(text, file=sys.stderr)
-        for hint in format_reading_hints(text):
-            print(hint, file=sys.stderr)
+        for line in (*format_reading_hints(text), *getattr(error, "__notes__", ())):
+            print(line, file=sys.stderr)
         if isinstance(error, UpdateError):
             from etcd_resize_cli.diagnosis.next_step import fetch_advice  # noqa: PLC0415
 
