@@ -8,8 +8,15 @@ from datetime import datetime
 from itertools import chain, pairwise
 from typing import Any
 
+from etcd_resize.model.stack_status import Phase, StackStatus
+
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
-OPERATION_START_PATTERN = re.compile(r"(?:CREATE|UPDATE|DELETE|IMPORT)_IN_PROGRESS")
+OPERATION_START_STATUSES = {
+    StackStatus.CREATE_IN_PROGRESS,
+    StackStatus.UPDATE_IN_PROGRESS,
+    StackStatus.DELETE_IN_PROGRESS,
+    StackStatus.IMPORT_IN_PROGRESS,
+}
 """The statuses that a stack has when an operation starts. A rollback counts as part of the operation that failed."""
 SECONDARY_FAILURE_PATTERN = re.compile(r"Resource .* cancelled|The following resource\(s\) failed to ")
 """The status reasons of failures that are only the consequence of another resource's failure."""
@@ -27,7 +34,7 @@ StackEvent = Mapping[str, Any]
 
 def is_operation_start(event: StackEvent) -> bool:
     """Return whether the event is the first one of a create, update, delete or import of the whole stack."""
-    return is_stack_event(event) and bool(OPERATION_START_PATTERN.fullmatch(event["ResourceStatus"]))
+    return is_stack_event(event) and event["ResourceStatus"] in OPERATION_START_STATUSES
 
 
 def is_stack_event(event: StackEvent) -> bool:
@@ -35,21 +42,21 @@ def is_stack_event(event: StackEvent) -> bool:
     return bool(event["PhysicalResourceId"] == event["StackId"])
 
 
-def find_operation_status(statuses: Iterable[str]) -> str:
+def find_operation_status(statuses: Iterable[StackStatus]) -> StackStatus:
     """Return the status of the first operation that starts in a series of a stack's statuses, oldest first.
 
     The statuses of earlier and later operations are ignored. The result is empty if no operation starts.
     """
-    operation_status = ""
+    operation_status = StackStatus.UNKNOWN
     for status in statuses:
         # ContinueUpdateRollback and RollbackStack start with a rollback.
         if (
             operation_status
-            or OPERATION_START_PATTERN.fullmatch(status)
-            or status == "UPDATE_ROLLBACK_IN_PROGRESS"
+            or status in OPERATION_START_STATUSES
+            or status == StackStatus.UPDATE_ROLLBACK_IN_PROGRESS
         ):
             operation_status = status
-            if not status.endswith("_IN_PROGRESS"):
+            if not status.is_changing:
                 break
     return operation_status
 
@@ -67,8 +74,9 @@ def is_description_outdated(status: str, updated_at: datetime | None, events: It
     if status != newest["ResourceStatus"]:
         return True
     for event, earlier in pairwise(chain([newest], remaining)):
-        if event["ResourceStatus"] == "UPDATE_IN_PROGRESS" and not earlier["ResourceStatus"].endswith(
-            "_IN_PROGRESS"
+        if (
+            event["ResourceStatus"] == StackStatus.UPDATE_IN_PROGRESS
+            and not StackStatus(earlier["ResourceStatus"]).is_changing
         ):
             return not updated_at or updated_at <= earlier["Timestamp"]
     return False
@@ -106,7 +114,7 @@ def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = Fal
     if list(filter_root_cause_failure_events([event])):
         return f"{event['LogicalResourceId']} failed: {extract_error_message(event)}"
     if physical_id == event["StackId"]:
-        return "CloudFormation rolls back" if status.endswith("ROLLBACK_IN_PROGRESS") else ""
+        return "CloudFormation rolls back" if StackStatus(status).phase == Phase.ROLLING_BACK else ""
     if (
         resource_type == "Custom::EtcdSettings"
         and not is_rolling_back

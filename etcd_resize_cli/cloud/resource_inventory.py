@@ -18,13 +18,12 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
+from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli.cloud import denials, dns_records, image_parameter, security_groups
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.security_rules import Rule
 from etcd_resize_cli.cloud.stacks import (
-    INCOMPLETE_STATUSES,
-    ROLLBACK_FAILED_STATUS,
     Stack,
     fetch_processed_template,
     find_stack,
@@ -138,12 +137,12 @@ class Inventory:
     domain: dns_records.DomainRecords | None = None
     """The DNS records, or None if there are none or they cannot be read. Only the voters show which are right."""
 
-    def list_problems(self, status: str) -> list[Problem]:
+    def list_problems(self, status: StackStatus) -> list[Problem]:
         """Return a ``Problem`` for each kind of missing or damaged resource, in the order in which to fix them.
 
         The list is empty if the stack's ``status`` allows nothing but a deletion.
         """
-        if status in INCOMPLETE_STATUSES:  # The stack can only be deleted.
+        if status.must_be_deleted:
             return []
         problems = [damage.problem for damage in self.damages]
         if self.deleted_image_parameter:
@@ -153,7 +152,7 @@ class Inventory:
                 "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
                 " of a dead member or a rollback may fail"
             )
-            command = REPAIR_COMMAND if status == ROLLBACK_FAILED_STATUS else "etcd-resize deploy"
+            command = REPAIR_COMMAND if status.way_out == WayOut.CONTINUE_ROLLBACK else "etcd-resize deploy"
             problems.append(Problem("missing", text, "a deploy uploads them again", command))
         if self.missing:
             problems.append(
@@ -312,7 +311,7 @@ def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
 def _find_nested_stack_unless_deleted(account: Account, resource: StackResource) -> Stack | None:
     """Return a nested stack, or None if it was fully or partly deleted and so can never be updated again."""
     nested = find_stack(account, resource.physical_id)
-    return None if nested and nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"} else nested
+    return None if nested and nested.status.is_deletion and not nested.is_changing else nested
 
 
 def _detect_resource_deletion_or_damage(

@@ -14,6 +14,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud.events import (
     CANCELLED_NESTED_STACK_PATTERN,
     SECONDARY_FAILURE_PATTERN,
@@ -83,7 +84,7 @@ def _build_failures_for_update_rollbacks(operation: Iterable[StackEvent]) -> lis
         StackFailure(event["Timestamp"], event["StackName"], "", _describe_rollback_reason(event))
         for event in operation
         if event["PhysicalResourceId"] == event["StackId"]
-        and event["ResourceStatus"] == "UPDATE_ROLLBACK_IN_PROGRESS"
+        and event["ResourceStatus"] == StackStatus.UPDATE_ROLLBACK_IN_PROGRESS
     ]
 
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 from rich.console import Console
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
+from etcd_resize.model.stack_status import Phase, StackStatus
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import StepReader, format_progress_line
@@ -25,7 +25,6 @@ from etcd_resize_cli.errors import CommandError
 POLL_INTERVAL_SECONDS = 2.0
 OPERATION_START_TIMEOUT_SECONDS = 60.0
 """How long the stack may rest before the wait ends without a final event. No outdated answer is that old."""
-DELETED_STATUS = "DELETE_COMPLETE"
 PROGRESS_PURPOSE = "show all of the progress"
 
 Result = TypeVar("Result")
@@ -47,11 +46,13 @@ class StackWatcher:
         """The time from which events are shown, by the ID of the stack and of each nested stack that changes."""
         self._seen_event_ids = {newest["EventId"]} if newest else set()
         # A request to delete a stack joins a deletion that is in progress.
-        self._statuses = [stack.status] if stack.status == "DELETE_IN_PROGRESS" else []
+        self._statuses: list[StackStatus] = (
+            [stack.status] if stack.status == StackStatus.DELETE_IN_PROGRESS else []
+        )
         """The statuses of the stack in its new events, oldest first."""
         self._steps = StepReader(account)
 
-    def wait_for_completion(self, cleanup_timeout: float = math.inf) -> str:
+    def wait_for_completion(self, cleanup_timeout: float = math.inf) -> StackStatus:
         """Print progress until the next stack operation has finished, and return the status in which it has ended.
 
         That status comes from the operation's events, because DescribeStacks can still show the previous operation, or
@@ -68,12 +69,12 @@ class StackWatcher:
                 status, seconds = events.find_operation_status(self._statuses), time.time() - self._start_time
                 if self._stack.is_changing or self._stack.status != previous_status:
                     resting_since = seconds
-                if status == UPDATE_CLEANUP_STATUS:
+                if status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
                     cleanup_deadline = min(cleanup_deadline, seconds + cleanup_timeout)
-                if (status and not status.endswith("_IN_PROGRESS")) or seconds > cleanup_deadline:
+                if (status and not status.is_changing) or seconds > cleanup_deadline:
                     break
                 if (
-                    self._stack.status == DELETED_STATUS
+                    self._stack.status == StackStatus.DELETE_COMPLETE
                     or seconds - resting_since > OPERATION_START_TIMEOUT_SECONDS
                 ):
                     status = self._get_status_without_final_event()
@@ -84,12 +85,12 @@ class StackWatcher:
         self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")
         return status
 
-    def _get_status_without_final_event(self) -> str:
+    def _get_status_without_final_event(self) -> StackStatus:
         """Return the status in which the stack rests. Raise CommandError if nothing shows that an operation has run."""
         stack = self._stack
         if not (
             events.find_operation_status(self._statuses)
-            or stack.status == DELETED_STATUS
+            or stack.status == StackStatus.DELETE_COMPLETE
             or (stack.updated_at and stack.updated_at > self._followed_stacks[stack.id])
         ):
             raise CommandError(
@@ -129,7 +130,10 @@ class StackWatcher:
             for stack in list(self._followed_stacks):
                 for event in self._fetch_new_events(stack):
                     self._track_status_and_nested_stacks(stack, event)
-                    is_rolling_back = any("ROLLBACK" in status for status in self._statuses[-1:])
+                    is_rolling_back = any(
+                        status.is_in_rollback or status.phase == Phase.ROLLED_BACK
+                        for status in self._statuses[-1:]
+                    )
                     text = events.format_event(
                         event, self._stack.cluster_name, is_rolling_back=is_rolling_back
                     )
@@ -160,7 +164,7 @@ class StackWatcher:
         if events.is_stack_event(event):
             # An event with a detailed status is an intermediate result, like a failed validation before its rollback.
             if stack == self._stack.id and not event.get("DetailedStatus"):
-                self._statuses.append(event["ResourceStatus"])
+                self._statuses.append(StackStatus(event["ResourceStatus"]))
         elif event["ResourceType"] == events.STACK_RESOURCE_TYPE and event["PhysicalResourceId"]:
             self._followed_stacks.setdefault(event["PhysicalResourceId"], event["Timestamp"])
 

@@ -23,6 +23,7 @@ from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, STALE_STA
 from etcd_resize.model.report import (
     HealthReport,
 )
+from etcd_resize.model.stack_status import Allows, StackStatus, WayOut
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
@@ -31,18 +32,6 @@ from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.templates import TemplateLoader
 
-REVIEW_STATUS = "REVIEW_IN_PROGRESS"
-"""The status of a stack that has only a change set, and no resources."""
-NEVER_CREATED_STATUSES = {"ROLLBACK_COMPLETE", "ROLLBACK_FAILED"}
-"""The statuses of a stack whose creation failed and was rolled back. Such a stack can only be deleted."""
-INCOMPLETE_STATUSES = {"CREATE_FAILED", "DELETE_FAILED"}
-"""The statuses of a stack that can only be deleted, and whose members may still have data."""
-ROLLBACK_FAILED_STATUS = "UPDATE_ROLLBACK_FAILED"
-"""The status of a stack that accepts no update until its failed rollback has been completed."""
-UPDATE_FAILED_STATUS = "UPDATE_FAILED"
-"""The status of a stack whose update has failed with its rollback disabled. AWS refuses an ordinary update then."""
-UNCREATED_STATUSES = {REVIEW_STATUS, "CREATE_IN_PROGRESS", "ROLLBACK_IN_PROGRESS", *NEVER_CREATED_STATUSES}
-"""The statuses of a stack whose creation has not ended, or is rolled back. Such a stack never had outputs."""
 CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
 """The resource type that identifies a stack as an etcd cluster."""
 STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
@@ -61,7 +50,7 @@ class Stack:
 
     name: str
     id: str
-    status: str
+    status: StackStatus
     parameters: StackParameters
     outputs: Mapping[str, str]
     """The outputs. If CloudFormation omits them, these are ``DerivedOutputs``, in which a missing one is unknown."""
@@ -80,28 +69,24 @@ class Stack:
     """Whether the last deployment has used CloudFormation's express mode."""
 
     def __post_init__(self) -> None:
-        # Accept the parameters as a plain mapping, too.
+        # Accept the status as a string, and the parameters as a plain mapping, too.
+        object.__setattr__(self, "status", StackStatus(self.status))
         object.__setattr__(self, "parameters", StackParameters(self.parameters))
 
     @property
     def is_changing(self) -> bool:
         """Return whether a CloudFormation operation is in progress on the stack."""
-        return self.status.endswith("_IN_PROGRESS") and self.status != REVIEW_STATUS
+        return self.status.is_changing
 
     @property
     def was_created(self) -> bool:
         """Return whether the stack may hold data, because its creation has started and was not rolled back."""
-        return self.status not in {REVIEW_STATUS, *NEVER_CREATED_STATUSES}
+        return self.status.was_created
 
     @property
     def has_cluster(self) -> bool:
         """Return whether the creation of the stack has finished and its deletion is not in progress."""
-        return self.status not in {
-            *UNCREATED_STATUSES,
-            "CREATE_FAILED",
-            "DELETE_IN_PROGRESS",
-            "DELETE_COMPLETE",
-        }
+        return self.status.has_cluster
 
     @property
     def lacks_outputs(self) -> bool:
@@ -127,7 +112,7 @@ class Stack:
 
         Use this only for outputs that all releases since 0.3 have.
         """
-        if name not in self.outputs or self.status in NEVER_CREATED_STATUSES:
+        if name not in self.outputs or not self.was_created:
             if self.lacks_outputs:
                 raise CommandError(
                     f"CloudFormation shows no outputs for the stack {self.name} in {self.status}, and its output"
@@ -141,19 +126,11 @@ class Stack:
         return self.outputs[name]
 
 
-def build_never_created_error(name: str) -> CommandError:
-    """Build the error that tells the user what to do about a stack whose creation failed."""
-    return CommandError(
-        f"the first deploy of {name} failed: etcd-resize why says why. Then run etcd-resize deploy, which creates it"
-        " again with the same parameters, and add those that you want to change"
-    )
-
-
 def find_stack(account: Account, name: str) -> Stack | None:
     """Return the stack with this name or ID, or None if it does not exist.
 
     DescribeStacks is eventually consistent, so the call is repeated while the stack's events contradict its answer. A
-    stack that has only a change set is returned too, with the status ``REVIEW_STATUS``.
+    stack that has only a change set is returned too, with the status ``REVIEW_IN_PROGRESS``.
     """
     deadline = time.monotonic() + STALE_STATUS_SECONDS
     while (stack := describe_stack(account, name)) and _is_outdated(account, stack):
@@ -198,7 +175,7 @@ def list_stacks(account: Account) -> Iterator[Stack]:
     """Iterate over all stacks of the region, including nested ones, except those that have only a change set."""
     described = paginate(account.client("cloudformation"), "describe_stacks", "Stacks")
     stacks = (_parse_stack_description(account, description) for description in described)
-    return (stack for stack in stacks if stack.status != REVIEW_STATUS)
+    return (stack for stack in stacks if stack.status != StackStatus.REVIEW_IN_PROGRESS)
 
 
 def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
@@ -221,13 +198,13 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
     """Convert a description from DescribeStacks. If it has no outputs, they are derived when they are used."""
     stack_id, status, parameters = (
         description["StackId"],
-        description["StackStatus"],
+        StackStatus(description["StackStatus"]),
         StackParameters(parse_stack_parameters(description)),
     )
     outputs: Mapping[str, str] = {
         output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])
     }
-    if not outputs and status not in UNCREATED_STATUSES:
+    if not outputs and status.was_created and not status.is_being_created:
         outputs = DerivedOutputs(
             account, stack_id, parameters, partial(fetch_processed_template, account, stack_id)
         )
@@ -260,7 +237,7 @@ def get_cluster_stack(account: Account, name: str) -> Stack:
 def get_stack(account: Account, name: str) -> Stack:
     """Return a stack, whether or not it is a cluster. Raise CommandError if it does not exist."""
     stack = find_stack(account, name)
-    if stack is None or stack.status == REVIEW_STATUS:
+    if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
         raise CommandError(
             f"{describe_missing_stack(account, name)}. To create the stack, run etcd-resize deploy, and add"
             " --config-env if its parameters are in a samconfig file"
@@ -292,14 +269,12 @@ def describe_missing_stack(account: Account, name: str) -> str:
 
 def require_updatable(stack: Stack) -> Stack:
     """Return the stack if its status allows an update, and raise CommandError with a remedy otherwise."""
-    if advice := describe_disabled_rollback(stack):
-        raise CommandError(f"the stack {stack.name} is in {stack.status}, and accepts no update. {advice}")
-    return require_operable(stack)
+    return require_allowed(stack, Allows.UPDATE)
 
 
 def describe_disabled_rollback(stack: Stack) -> str:
     """Return the way out for a stack whose update has failed without a rollback, or else an empty string."""
-    if stack.status != UPDATE_FAILED_STATUS:
+    if stack.status.way_out != WayOut.ROLL_BACK:
         return ""
     remedy = (
         "AWS cannot roll back express mode, so deploy the previous parameters with sam deploy --express"
@@ -315,26 +290,41 @@ def require_operable(stack: Stack) -> Stack:
 
     Unlike ``require_updatable``, this accepts a stack whose update has failed without a rollback.
     """
-    if stack.is_changing:
-        raise CommandError(
-            f"CloudFormation is changing the stack {stack.name}: {stack.status}. Run this again when etcd-resize"
-            " status shows that the change has finished"
-        )
-    if stack.status == ROLLBACK_FAILED_STATUS:
-        raise UpdateError(
-            f"the last update of {stack.name} failed, and so did its rollback: fix what etcd-resize why says, then run"
-            " etcd-resize repair, which continues the rollback"
-        )
-    if stack.status in NEVER_CREATED_STATUSES:
-        raise build_never_created_error(stack.name)
-    if stack.status in INCOMPLETE_STATUSES:
-        remedy = (
-            errors.FAILED_DELETION_REMEDY
-            if stack.status == "DELETE_FAILED"
-            else "run etcd-resize delete, which takes a last snapshot if there is data"
-        )
-        raise CommandError(f"the stack {stack.name} is in {stack.status}, and can only be deleted: {remedy}")
-    return stack
+    return require_allowed(stack, Allows.RECOVERY)
+
+
+def require_allowed(stack: Stack, change: Allows) -> Stack:
+    """Return the stack if its status allows the change. Otherwise, raise a CommandError that names the way out."""
+    if stack.status.way_out is None or stack.status.allows(change):
+        return stack
+    state = f"the stack {stack.name} is in {stack.status}"
+    match stack.status.way_out:
+        case WayOut.WAIT:
+            raise CommandError(
+                f"CloudFormation is changing the stack {stack.name}: {stack.status}. Run this again when etcd-resize"
+                " status shows that the change has finished"
+            )
+        case WayOut.CREATE:
+            raise CommandError(f"{state}, and has no resources: run etcd-resize deploy")
+        case WayOut.RECREATE:
+            raise CommandError(
+                f"the first deploy of {stack.name} failed: etcd-resize why says why. Then run etcd-resize deploy,"
+                " which creates it again with the same parameters, and add those that you want to change"
+            )
+        case WayOut.ROLL_BACK:
+            raise CommandError(f"{state}, and accepts no update. {describe_disabled_rollback(stack)}")
+        case WayOut.CONTINUE_ROLLBACK:
+            raise UpdateError(
+                f"the last update of {stack.name} failed, and so did its rollback: fix what etcd-resize why says, then"
+                " run etcd-resize repair, which continues the rollback"
+            )
+        case WayOut.DELETE:
+            raise CommandError(
+                f"{state}, and can only be deleted: run etcd-resize delete, which takes a last snapshot if there is"
+                " data"
+            )
+        case WayOut.FINISH_DELETION:
+            raise CommandError(f"{state}, and can only be deleted: {errors.FAILED_DELETION_REMEDY}")
 
 
 def require_cluster_stack(account: Account, stack: Stack) -> None:
@@ -378,7 +368,7 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     try:
         response = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:
-        if stack.status == "DELETE_FAILED":
+        if stack.status.way_out == WayOut.FINISH_DELETION:
             text = f"the failed deletion has removed the function {function}: {errors.FAILED_DELETION_REMEDY}"
             raise CommandError(text, "stack", errors.DELETE_COMMAND) from missing
         raise CommandError(

@@ -18,6 +18,7 @@ from etcd_resize.model.maintenance_operations import TakeSnapshot
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.report import UNAVAILABLE, HealthReport
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import (
     DeletionEvidence,
     DeletionPlan,
@@ -92,7 +93,9 @@ def _explain_missing_report(stack: Stack, inventory: Inventory, error: CommandEr
     if error.kind == "stack" and _must_have_health_function(stack):
         return "the health function does not exist. Run etcd-resize status"
     # A stack has no health function if it is from an early release, or if its creation failed.
-    is_report_expected = stack.was_created and stack.status != "CREATE_FAILED" and error.kind != "stack"
+    is_report_expected = (
+        stack.was_created and stack.status != StackStatus.CREATE_FAILED and error.kind != "stack"
+    )
     return str(error) if is_report_expected or error.kind == "missing" else ""
 
 
@@ -156,7 +159,7 @@ def _describe_saved_data(plan: DeletionPlan, evidence: DeletionEvidence) -> str:
 
 def _must_have_health_function(stack: Stack) -> bool:
     """Return whether the stack has been created, and runs a release whose health function the command can invoke."""
-    is_created = stack.status.startswith(("CREATE_COMPLETE", "UPDATE_", "IMPORT_"))
+    is_created = stack.has_cluster and not stack.status.is_deletion
     return is_created and AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters
 
 

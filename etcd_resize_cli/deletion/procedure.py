@@ -12,6 +12,7 @@ from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
 from etcd_resize.model.report import UNAVAILABLE, HealthReport
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import find_threat_to_foreign_voters
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize_cli.cloud import denials, instance_power
@@ -82,9 +83,9 @@ class _Deletion:
 
         An unsafe deletion would fail halfway, after CloudFormation has deleted the functions that a retry needs.
         """
-        if self._stack.status == "DELETE_FAILED":
+        if self._stack.status == StackStatus.DELETE_FAILED:
             return self._check_after_failed_deletion()
-        if self._stack.status == "DELETE_IN_PROGRESS":
+        if self._stack.status == StackStatus.DELETE_IN_PROGRESS:
             return None
         forecast = last_snapshot.forecast_deletion(self._account, self._stack)
         _require_no_foreign_voters(self._stack, forecast.health)
@@ -126,7 +127,7 @@ class _Deletion:
             self._require_no_snapshot_obstacle(
                 last_snapshot.forecast_deletion(self._account, self._stack).obstacle
             )
-        elif forecast is None and self._stack.status == "DELETE_FAILED":
+        elif forecast is None and self._stack.status == StackStatus.DELETE_FAILED:
             self._require_saved_data()
 
     def _take_trial_snapshot(self) -> str:
@@ -178,12 +179,14 @@ class _Deletion:
             _warn_about_abandoned_resources(account, stack, console)
             deleted = try_delete("FORCE_DELETE_STACK")
         if not deleted:
-            raise CommandError(failure_report.explain_last_failure(account, stack.id, "DELETE_FAILED"))
+            raise CommandError(
+                failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
+            )
 
     def _try_delete_stack(self, role_option: dict[str, str], mode: str = "STANDARD") -> bool:
         """Delete the stack and the records that outlive it, and return whether the stack is gone."""
         account, stack, console = self._account, self._stack, self._console
-        can_retain = self._force and self._status == "DELETE_FAILED" and mode == "STANDARD"
+        can_retain = self._force and self._status == StackStatus.DELETE_FAILED and mode == "STANDARD"
         if can_retain and member_stacks.has_member_without_function(account, stack):
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         retain_option = build_retain_option(account, stack, stack.id) if can_retain else {}
@@ -192,7 +195,7 @@ class _Deletion:
             StackName=stack.id, DeletionMode=mode, **role_option, **retain_option
         )
         self._status = watcher.wait_for_completion()
-        is_complete = self._status == "DELETE_COMPLETE"
+        is_complete = self._status == StackStatus.DELETE_COMPLETE
         if not is_complete and members.list_owned_instance_ids(account, stack):
             return False
         had_records = leftover_records.delete_leftover_records(account, stack, console)

@@ -14,14 +14,13 @@ from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials, image_parameter, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import (
-    REVIEW_STATUS,
     Stack,
     find_deleted_failed_stack,
     find_stack,
@@ -55,7 +54,6 @@ STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
 NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")
 OBSOLETE_CHANGE_SET_CODES = {"ChangeSetNotFound", "InvalidChangeSetStatus"}
 """The error codes for a change set that another change has made obsolete. Executing a change set deletes all others."""
-SUCCESS_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
 
 
 @dataclass(frozen=True)
@@ -206,7 +204,7 @@ class StackChanger:
         for a stack whose creation has failed.
         """
         stack = find_stack(self.account, self.name)
-        if stack is None or stack.status == REVIEW_STATUS:
+        if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
             return None
         require_cluster_stack(self.account, stack)
         if stack.was_created:
@@ -223,7 +221,7 @@ class StackChanger:
         self.echo(f"deleting what is left of {self.name}, whose first deploy failed")
         watcher = StackWatcher(self.account, stack, self.console)
         self.account.client("cloudformation").delete_stack(StackName=stack.id)
-        if watcher.wait_for_completion() != "DELETE_COMPLETE":
+        if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:
             raise CommandError(explain_last_failure(self.account, stack.id))
 
     def _merge_failed_stack_parameters(
@@ -283,7 +281,9 @@ class StackChanger:
             ),
             **request,
         )
-        pending_stack = stack or Stack(self.name, change_set["StackId"], REVIEW_STATUS, StackParameters(), {})
+        pending_stack = stack or Stack(
+            self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
+        )
         try:
             with self.console.status(f"{self.name}: CloudFormation compares the change with the stack"):
                 client.get_waiter("change_set_create_complete").wait(
@@ -350,18 +350,18 @@ class StackChanger:
             status = watcher.wait_for_completion(self.cleanup_timeout)
         except KeyboardInterrupt as interruption:
             self._print_samconfig_drift(drift)
-            if stack.status == REVIEW_STATUS:  # A creation cannot be cancelled.
+            if stack.status == StackStatus.REVIEW_IN_PROGRESS:  # A creation cannot be cancelled.
                 raise
             raise KeyboardInterrupt(
                 "interrupted, but CloudFormation continues the update: run etcd-resize status. To cancel the update"
                 f" and roll it back, run aws cloudformation cancel-update-stack --stack-name {self.name}"
             ) from interruption
-        if status == UPDATE_CLEANUP_STATUS:
+        if status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
             self.echo(
                 "The update has succeeded. CloudFormation is still deleting the old instances, and accepts no other"
                 " change until it has finished. etcd-resize status shows what it is waiting for."
             )
-        elif status not in SUCCESS_STATUSES:
+        elif status not in {StackStatus.CREATE_COMPLETE, StackStatus.UPDATE_COMPLETE}:
             raise UpdateError(explain_last_failure(self.account, stack.id))
         self._print_samconfig_drift(drift)
 
@@ -419,7 +419,10 @@ class StackChanger:
         change_entries = paginate(client, "describe_change_set", "Changes", ChangeSetName=change_set)
         changes = [change["ResourceChange"] for change in change_entries]
         client.delete_change_set(ChangeSetName=change_set)
-        if stack.status == REVIEW_STATUS and not client.list_change_sets(StackName=stack.name)["Summaries"]:
+        if (
+            stack.status == StackStatus.REVIEW_IN_PROGRESS
+            and not client.list_change_sets(StackName=stack.name)["Summaries"]
+        ):
             client.delete_stack(StackName=stack.id)
         unchanged = (
             "the stack has not changed. The release stays in its bucket"

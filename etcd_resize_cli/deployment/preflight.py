@@ -15,11 +15,12 @@ from etcd_resize.aws.queries import list_domain_records, list_private_zones, lis
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import MEMBER_NUMBERS
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.zone_move import list_foreign_names
 from etcd_resize_cli.cloud import denials, networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
+from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment import quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
@@ -273,7 +274,7 @@ def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -
     Such a zone causes no conflict, because it is deleted before the stack is created again.
     """
     stack = find_stack(account, name)
-    if stack is None or stack.status not in NEVER_CREATED_STATUSES:
+    if stack is None or stack.status.way_out != WayOut.RECREATE:
         return False
     return any(
         resource["ResourceType"] == "AWS::Route53::HostedZone"

@@ -13,6 +13,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
+from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -28,9 +29,8 @@ from etcd_resize_cli.cloud.roles import (
     format_role_stack_name,
     list_role_prefixes,
 )
-from etcd_resize_cli.cloud.stack_watcher import DELETED_STATUS, StackWatcher
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import (
-    NEVER_CREATED_STATUSES,
     Stack,
     find_stack,
     get_stack,
@@ -123,7 +123,7 @@ def create_or_update_role(
         require_unused_prefix(account, prefix)
     role_account = account.with_region(role.region) if role else account
     stack = find_stack(role_account, role.stack_id if role else format_role_stack_name(prefix))
-    if stack and stack.status in NEVER_CREATED_STATUSES:
+    if stack and stack.status.way_out == WayOut.RECREATE:
         _delete_role_stack(role_account, stack.id)
         stack = None
     echo(f"{'updating' if stack else 'creating'} the service role {name}, which takes half a minute")
@@ -240,7 +240,7 @@ def _deploy_role_stack(
         if NO_UPDATES_MESSAGE not in str(error):
             raise
     else:
-        if watcher.wait_for_completion() != "UPDATE_COMPLETE":
+        if watcher.wait_for_completion() != StackStatus.UPDATE_COMPLETE:
             raise CommandError(explain_last_failure(account, stack.id))
 
 
@@ -248,5 +248,5 @@ def _delete_role_stack(account: Account, stack_id: str) -> None:
     client, watcher = account.client("cloudformation"), StackWatcher(account, get_stack(account, stack_id))
     client.update_termination_protection(StackName=stack_id, EnableTerminationProtection=False)
     client.delete_stack(StackName=stack_id)
-    if watcher.wait_for_completion() != DELETED_STATUS:
+    if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:
         raise CommandError(explain_last_failure(account, stack_id))

@@ -6,10 +6,10 @@ import re
 from collections.abc import Callable, Mapping
 
 from etcd_resize.aws import parse_tags
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
-    REVIEW_STATUS,
     Stack,
     find_stack,
     require_cluster_stack,
@@ -93,10 +93,10 @@ def choose_settings(
 def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]) -> Stack | None:
     """Return the stack, or None if it was never created successfully. Raise CommandError if it allows no update."""
     stack = find_stack(account, name)
-    if stack is None or stack.status == REVIEW_STATUS:
+    if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
         return None
     require_cluster_stack(account, stack)
-    if stack.was_created and stack.status != "CREATE_FAILED":
+    if stack.was_created and stack.status != StackStatus.CREATE_FAILED:
         return require_operable(stack)
     echo(f"The first deploy of {name} failed. Before sam can create it again, run etcd-resize delete")
     return None

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import networks, roles, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
-    REVIEW_STATUS,
     Stack,
     find_stack,
     require_cluster_stack,
@@ -29,7 +29,7 @@ def upload_release_and_generate_terraform_config(
     Raise CommandError if the first ``terraform apply`` would fail.
     """
     stack = find_stack(account, name)
-    if stack and stack.status == REVIEW_STATUS:
+    if stack and stack.status == StackStatus.REVIEW_IN_PROGRESS:
         raise CommandError(
             f"the stack {name} has only a change set, and Terraform needs its name: delete it with aws"
             " cloudformation delete-stack"

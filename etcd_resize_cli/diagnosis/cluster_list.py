@@ -21,6 +21,7 @@ from etcd_resize.model.report import (
     HealthReport,
 )
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import formatting
 from etcd_resize_cli.cloud import denials, stacks
 from etcd_resize_cli.cloud.account import Account
@@ -37,14 +38,20 @@ respond."""
 MAX_THREADS = 64
 RELEASE_VERSION_PATTERN = re.compile(r"""SemanticVersion"?: ['"]?([\w.+-]+)""")
 TABLE_HEADER = ("stack", "region", "size", "health", "etcd", "release", "snapshot", "next")
-HEALTH_BY_STACK_STATUS = {
+HEALTH_BY_STACK_STATUS: dict[str, str] = {
     **dict.fromkeys(
-        (*stacks.NEVER_CREATED_STATUSES, "ROLLBACK_IN_PROGRESS", "CREATE_FAILED"), "create-failed"
+        (
+            StackStatus.ROLLBACK_COMPLETE,
+            StackStatus.ROLLBACK_FAILED,
+            StackStatus.ROLLBACK_IN_PROGRESS,
+            StackStatus.CREATE_FAILED,
+        ),
+        "create-failed",
     ),
-    stacks.REVIEW_STATUS: "not-created",
-    "CREATE_IN_PROGRESS": "creating",
-    "DELETE_IN_PROGRESS": "deleting",
-    "DELETE_FAILED": "delete-failed",
+    StackStatus.REVIEW_IN_PROGRESS: "not-created",
+    StackStatus.CREATE_IN_PROGRESS: "creating",
+    StackStatus.DELETE_IN_PROGRESS: "deleting",
+    StackStatus.DELETE_FAILED: "delete-failed",
 }
 """What the table shows as the health of a stack without a health report, by the stack's status."""
 

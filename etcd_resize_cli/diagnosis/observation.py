@@ -29,7 +29,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import INCOMPLETE_STATUSES, Stack, fetch_health_report
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.diagnosis import members, outdated_role, summary
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.checks import ownership
@@ -135,7 +135,7 @@ def observe_cluster(
         # The function is deleted.
         report_error = None if report_error and report_error.kind == "stack" else report_error
     dns_changes = RecordChanges()
-    if inventory.domain and stack.status not in INCOMPLETE_STATUSES:
+    if inventory.domain and not stack.status.must_be_deleted:
         dns_changes = inventory.domain.plan_changes(health)
     situation = Situation(
         health,

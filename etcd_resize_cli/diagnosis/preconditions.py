@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from etcd_resize.model.stack_status import Phase
 from etcd_resize.planning.health.assessment import Role, join_names
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
@@ -61,7 +62,7 @@ def _find_access_obstacles(situation: Situation) -> Iterator[str]:
 
 def _find_update_obstacles(situation: Situation) -> Iterator[str]:
     """Yield what makes any update of the stack fail."""
-    if situation.status.endswith("_FAILED"):
+    if situation.status.phase == Phase.FAILED:
         yield "the stack accepts no update"
     if unsaved := situation.assessment.unsaved_members:
         yield f"the data of {join_names(unsaved)} must be saved first"

@@ -66,7 +66,7 @@ class ProgressPrinter:
         if not self._since:
             if not stack.is_changing:
                 return
-            started_at = stack.updated_at if stack.status.startswith("UPDATE_") else None
+            started_at = stack.updated_at if stack.status.is_update else None
             self._since = started_at.timestamp() if started_at else time.time()
         with denials.skip_on_error("read the current step", warn_if_denied=False):
             for timestamp, text in self._reader.read_new_steps(stack, self._since):

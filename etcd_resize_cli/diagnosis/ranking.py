@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
@@ -44,7 +45,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
     the next step.
     """
     # All other remedies need an update of the stack, or its functions.
-    if situation.status == "DELETE_FAILED":
+    if situation.status.way_out == WayOut.FINISH_DELETION:
         return [_check_actions(finding, situation) for finding in stack.check_stack_status(situation)]
     findings = [*_run_checks(situation)]
     if not situation.is_healthy and all(finding.severity < Severity.PROBLEM for finding in findings):

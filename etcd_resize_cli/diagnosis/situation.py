@@ -14,6 +14,7 @@ from etcd_resize.model.report import (
     HEALTHY,
     HealthReport,
 )
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.dns import RecordChanges
 from etcd_resize.planning.health.assessment import (
     Assessment,
@@ -33,7 +34,7 @@ class Situation:
 
     report: HealthReport
     instances: Collection[MemberInstance] = ()
-    status: str = "UPDATE_COMPLETE"
+    status: StackStatus = StackStatus.UPDATE_COMPLETE
     """The status of the stack."""
     parameters: StackParameters = field(default_factory=StackParameters)
     """The parameters of the stack."""
@@ -81,7 +82,8 @@ class Situation:
     """The IDs of the members that have served in any health report of this observation, which repeats a slow one."""
 
     def __post_init__(self) -> None:
-        # Accept the parameters as a plain mapping, too.
+        # Accept the status as a string, and the parameters as a plain mapping, too.
+        object.__setattr__(self, "status", StackStatus(self.status))
         object.__setattr__(self, "parameters", StackParameters(self.parameters))
 
     @property
@@ -97,7 +99,7 @@ class Situation:
 
         CloudFormation accepts no other change in the meantime.
         """
-        return self.status.endswith("_IN_PROGRESS")
+        return self.status.is_changing
 
     @property
     def stack_members(self) -> list[str]:

@@ -15,6 +15,7 @@ from etcd_resize.model import snapshot_names
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Credentials, DesiredMember, User
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.cloud.account import Account
@@ -63,7 +64,7 @@ class ClusterConnection:
         # A member that is only unknown must not be left out, unless its stack is half deleted.
         texts = (
             stack.get_output("Listed")
-            if stack.lacks_outputs and stack.status != "DELETE_FAILED"
+            if stack.lacks_outputs and stack.status != StackStatus.DELETE_FAILED
             else stack.outputs.get("Listed", "")
             for stack in member_stacks
         )

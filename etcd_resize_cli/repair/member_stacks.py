@@ -7,10 +7,11 @@ from typing import Any
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.model.records import is_nested_stack, parse_stack_name
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.instance_power import is_protection_enabled
 from etcd_resize_cli.cloud.retained_resources import build_retain_option
-from etcd_resize_cli.cloud.stack_watcher import DELETED_STATUS, StackWatcher
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
@@ -37,7 +38,7 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
         for mode, options in options_by_mode.items():
             watcher = StackWatcher(account, get_stack(account, nested))
             client.delete_stack(StackName=nested, DeletionMode=mode, **options)
-            if watcher.wait_for_completion() == DELETED_STATUS:
+            if watcher.wait_for_completion() == StackStatus.DELETE_COMPLETE:
                 break
     return bool(unprotected_stacks)
 
@@ -59,7 +60,9 @@ def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, incl
     A nested stack that is still a resource of the parent is included only with ``include_owned``. Those that are older
     than the parent were left by an earlier stack of the same name, and are never included.
     """
-    summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
+    summaries = paginate(
+        client, "list_stacks", "StackSummaries", StackStatusFilter=[StackStatus.DELETE_FAILED]
+    )
     failed = [
         summary["StackId"] for summary in summaries if not stack.was_created_after(summary["CreationTime"])
     ]

@@ -21,6 +21,7 @@ from rich.console import Console
 from etcd_resize.aws import build_update_parameters
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.records import parse_stack_name
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import resource_inventory, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
@@ -247,7 +248,7 @@ class _TemplateUpdater:
             Parameters=build_update_parameters(requested, self._stack.parameters),
             **self._options,
         )
-        if watcher.wait_for_completion() != "UPDATE_COMPLETE":
+        if watcher.wait_for_completion() != StackStatus.UPDATE_COMPLETE:
             raise CommandError(explain_last_failure(self._account, self._stack.id))
 
     def _fetch_original_template(self) -> str:

@@ -17,6 +17,7 @@ from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
+from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
@@ -26,8 +27,6 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
-    ROLLBACK_FAILED_STATUS,
-    UPDATE_FAILED_STATUS,
     Stack,
     fetch_health_report,
     get_cluster_stack,
@@ -190,12 +189,12 @@ class StackOperations:
         """
         account, stack = self.account, self.stack
         inventory = self.take_inventory()
-        if stack.status == UPDATE_FAILED_STATUS and (lost_members or inventory.missing):
+        if stack.status.way_out == WayOut.ROLL_BACK and (lost_members or inventory.missing):
             self._roll_back_failed_update()
             stack = self.stack = get_cluster_stack(account, stack.id)
             inventory = self.take_inventory()
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
-            if stack.status == ROLLBACK_FAILED_STATUS:
+            if stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
                 self._continue_rollback(
                     missing_resources.find_resources_to_skip_in_rollback(account, inventory, stack)
                 )
@@ -238,5 +237,5 @@ class StackOperations:
         watcher = StackWatcher(self.account, self.stack, self.console)
         skip_option = {"ResourcesToSkip": skipped} if skipped else {}
         self.account.client("cloudformation").continue_update_rollback(StackName=self.stack.id, **skip_option)
-        if watcher.wait_for_completion() != "UPDATE_ROLLBACK_COMPLETE":
+        if watcher.wait_for_completion() != StackStatus.UPDATE_ROLLBACK_COMPLETE:
             raise CommandError(failure_report.explain_last_failure(self.account, self.stack.id))

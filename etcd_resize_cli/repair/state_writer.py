@@ -17,8 +17,9 @@ from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_rebuild
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
@@ -146,7 +147,7 @@ class StateWriter:
         """Rebuild state.json from the cluster's members, their records and their instances, and write it to S3."""
         view = self._cluster.connect_to_cluster().view()
         # Skip members that have not joined, because the pending rollback deletes their instances.
-        is_rolling_back = self._stack.status == ROLLBACK_FAILED_STATUS
+        is_rolling_back = self._stack.status.way_out == WayOut.CONTINUE_ROLLBACK
         desired_members = [
             desired
             for desired in self._cluster.desired_members

@@ -23,6 +23,7 @@ from etcd_resize.model.recovery_preview import LEASES_AUTO
 from etcd_resize.model.report import (
     HealthReport,
 )
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
@@ -32,7 +33,7 @@ from etcd_resize.planning.restarts import plan_revival
 from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud import denials, dns_records
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
-from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, get_cluster_stack
+from etcd_resize_cli.cloud.stacks import get_cluster_stack
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters, is_split_without_majority
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -83,7 +84,7 @@ class RepairWorkflow:
     ) -> None:
         self._operations, self._leases, self._give_up = operations, leases, give_up
         self._abandon = abandon
-        self._has_acted = operations.stack.status == ROLLBACK_FAILED_STATUS
+        self._has_acted = operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK
 
     def run(self) -> RepairOutcome:
         """Run all stages. Raise CommandError if one fails, or if the user does not confirm it."""
@@ -195,7 +196,7 @@ class RepairWorkflow:
                 yield f"- restart {join_names(batch.members)}{condition}"
                 done |= {member.address for member in batch.members}
             yield "- if the quorum does not return, find the newest data, and ask before rebuilding the cluster from it"
-        if operations.stack.status == ROLLBACK_FAILED_STATUS:
+        if operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
             yield "- continue the rollback of the last update"
 
     def _check_given_up_members_exist(self) -> None:

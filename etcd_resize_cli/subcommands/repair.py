@@ -6,11 +6,11 @@ import argparse
 import dataclasses
 
 from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize.model.stack_status import Allows
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
-    ROLLBACK_FAILED_STATUS,
     get_cluster_stack,
-    require_operable,
+    require_allowed,
 )
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
@@ -49,9 +49,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     Each stage prints what it will do, and asks for confirmation before it changes anything.
     """
-    stack = get_cluster_stack(account, name)
-    if stack.status != ROLLBACK_FAILED_STATUS:
-        require_operable(stack)
+    stack = require_allowed(get_cluster_stack(account, name), Allows.REPAIR)
     operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
     workflow = RepairWorkflow(
         operations,

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.report import HEALTHY
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize.model.text import add_stack_option
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud import config_folder, stacks
@@ -121,7 +122,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             summary.format_patch_release_notice(situation.report),
             summary.format_outdated_members_notice(stack.outputs),
         )
-        for text in filter(None, () if stack.status == "DELETE_FAILED" else notes):
+        for text in filter(None, () if stack.status.way_out == WayOut.FINISH_DELETION else notes):
             print(f"\n{text}")
     print_problems_and_advice(account, name, verdict)
     return 0 if _has_settled(verdict, arguments) else 1

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import argparse
 
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
 from etcd_resize_cli.cloud.stacks import describe_disabled_rollback, describe_missing_stack, find_stack
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis import summary
-from etcd_resize_cli.diagnosis.checks.stack import FINDINGS_BY_STACK_STATUS
+from etcd_resize_cli.diagnosis.checks.stack import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
@@ -31,10 +32,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     report = failure_report.format_failures(failures, stack.status) or "Nothing has failed."
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
-    if (
-        stack.status == "DELETE_FAILED"
-    ):  # The reasons of earlier releases advise commands that need the functions.
-        report += f"\nNow {FINDINGS_BY_STACK_STATUS[stack.status]}"
+    # The reasons of earlier releases advise commands that need the functions.
+    if stack.status.way_out == WayOut.FINISH_DELETION:
+        report += f"\nNow {FINDINGS_BY_WAY_OUT[stack.status.way_out]}"
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)

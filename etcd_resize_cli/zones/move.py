@@ -10,7 +10,7 @@ from rich.console import Console
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.replacement.healing import format_healing_token_prefix
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
@@ -99,7 +99,7 @@ def prepare_move(
 
 def _is_replacing_automatically(account: Account, stack: Stack, members: Sequence[str]) -> bool:
     """Return whether the stack is trying to heal one of these members in its old zone, or is rolling that back."""
-    if not stack.is_changing or stack.status == UPDATE_CLEANUP_STATUS:
+    if not stack.is_changing or stack.status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
         return False
     start = next(
         filter(is_operation_start, iter_stack_events(account.client("cloudformation"), stack.id)), None
@@ -111,7 +111,7 @@ def _is_replacing_automatically(account: Account, stack: Stack, members: Sequenc
 def _cancel_update_and_wait(account: Account, stack: Stack, console: Console) -> Stack:
     """Cancel the running update of a stack, wait for its rollback, and return the stack."""
     console.print(f"{stack.name}: the automatic replacement in the old zone is rolled back first.")
-    if stack.status == "UPDATE_IN_PROGRESS":
+    if stack.status == StackStatus.UPDATE_IN_PROGRESS:
         try:
             account.client("cloudformation").cancel_update_stack(StackName=stack.id)
         except ClientError as error:

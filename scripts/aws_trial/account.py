@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import REVIEW_STATUS, find_stack
+from etcd_resize_cli.cloud.stacks import find_stack
 from playground.client.account import PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event
@@ -90,7 +91,9 @@ class TrialAccount(Account, StackReader):
     def wait_for_stack_operation(self, stack: str) -> str:
         """Wait until no operation is in progress on a stack, and return its status."""
         last_progress_at = time.monotonic()
-        while (status := self.get_stack_status(stack)).endswith("_IN_PROGRESS") and status != REVIEW_STATUS:
+        while (status := self.get_stack_status(stack)).endswith(
+            "_IN_PROGRESS"
+        ) and status != StackStatus.REVIEW_IN_PROGRESS:
             if time.monotonic() - last_progress_at > PROGRESS_INTERVAL_SECONDS:
                 last_progress_at = time.monotonic()
                 self._echo(f"  {stack.split('/')[-2] if '/' in stack else stack} is in {status}")

@@ -14,7 +14,8 @@ from typing import TypeAlias
 
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
-from etcd_resize.model.records import ROLLBACK_STATUS, STALE_STATUS_SECONDS, UPDATE_STATUS
+from etcd_resize.model.records import STALE_STATUS_SECONDS
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.admission import MAX_SIGNING_DELAY_SECONDS, MAX_SIGNING_LEAD_SECONDS
 from etcd_resize.planning.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
@@ -252,9 +253,9 @@ def _check_event_dates_fit_their_turns(facts: TrialObservations) -> CheckResult 
     if (events := facts.dated_events) is None:
         return None
     has_all_turns = [event.stack_status for event in events] == [
-        UPDATE_STATUS,
-        ROLLBACK_STATUS,
-        UPDATE_STATUS,
+        StackStatus.UPDATE_IN_PROGRESS,
+        StackStatus.UPDATE_ROLLBACK_IN_PROGRESS,
+        StackStatus.UPDATE_IN_PROGRESS,
     ]
     are_dates_near = all(
         event.distance is not None

@@ -70,7 +70,7 @@ def probe_descriptions(account: Account, stack: str) -> DescriptionRecord:
         sampler.stop()
     events = [*filter(is_stack_event, iter_stack_events(client, stack))]
     return DescriptionRecord(
-        outcomes,
+        list(outcomes),
         {description["StackStatus"] for _, description in samples if description.get("Outputs")},
         {description["StackStatus"] for _, description in samples if not description.get("Outputs")},
         [compute_age(description, at, events) for at, description in samples],

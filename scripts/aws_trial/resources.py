@@ -14,8 +14,8 @@ from functools import cached_property
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.cloud.stacks import REVIEW_STATUS
 from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError
 from scripts.aws_trial.account import TrialAccount
@@ -154,7 +154,7 @@ class TrialResources:
         )
         if not (status := get_status(name)):
             return
-        if name == CLUSTER_STACK_NAME and status != REVIEW_STATUS:
+        if name == CLUSTER_STACK_NAME and status != StackStatus.REVIEW_IN_PROGRESS:
             has_failed, _ = account.run_command("delete", "--yes")
             if has_failed:
                 account.run_command("delete", "--yes", "--without-snapshot")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -20,7 +21,7 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
         " a member. That does not stop etcd"
     )
     remedy, actions = "deploy a build", list[Action]([Subcommand(("deploy",))])
-    if situation.status == "UPDATE_ROLLBACK_FAILED":
+    if situation.status.way_out == WayOut.CONTINUE_ROLLBACK:
         stack = ("--stack-name", situation.name)
         skip = ("--resources-to-skip", *situation.failed_resources) if situation.failed_resources else ()
         remedy = (

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
@@ -16,23 +17,22 @@ from etcd_resize_cli.diagnosis.actions import (
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
-_NEVER_CREATED = Finding(
-    "stack",
-    "the first deploy has failed",
-    "correct its parameters in the next one",
-    (Subcommand(("deploy",)),),
-)
 _DELETE = Subcommand(("delete",))
-FINDINGS_BY_STACK_STATUS = {
-    "UPDATE_ROLLBACK_FAILED": Finding(
+FINDINGS_BY_WAY_OUT = {
+    WayOut.CONTINUE_ROLLBACK: Finding(
         "stack",
         "the rollback of the last change has failed, so the stack accepts no other change",
         "",
         (REPAIR,),
     ),
-    **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED),
-    "CREATE_FAILED": Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),
-    "DELETE_FAILED": Finding(
+    WayOut.RECREATE: Finding(
+        "stack",
+        "the first deploy has failed",
+        "correct its parameters in the next one",
+        (Subcommand(("deploy",)),),
+    ),
+    WayOut.DELETE: Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),
+    WayOut.FINISH_DELETION: Finding(
         "stack",
         "the stack can no longer be repaired or updated, and its instances may still have the data",
         FAILED_DELETION_REMEDY,
@@ -55,8 +55,8 @@ RECENT_SNAPSHOT_SECONDS = 300.0
 
 def check_stack_status(situation: Situation) -> Iterator[Finding]:
     """Report a status in which the stack accepts no update."""
-    if situation.status in FINDINGS_BY_STACK_STATUS:
-        yield FINDINGS_BY_STACK_STATUS[situation.status]
+    if situation.status.way_out in FINDINGS_BY_WAY_OUT:
+        yield FINDINGS_BY_WAY_OUT[situation.status.way_out]
 
 
 def check_tags_and_schedules(situation: Situation) -> Iterator[Finding]:

@@ -15,6 +15,7 @@ from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstan
 from etcd_resize.model.report import (
     HealthReport,
 )
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
@@ -210,7 +211,7 @@ def _suggest_move(
 
 def _may_be_replacing_automatically(situation: Situation) -> bool:
     """Return whether an update is running in a stack that replaces dead members by itself."""
-    return situation.status == "UPDATE_IN_PROGRESS" and situation.parameters.heals_members
+    return situation.status == StackStatus.UPDATE_IN_PROGRESS and situation.parameters.heals_members
 
 
 def format_move_command(
@@ -278,10 +279,9 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
     """
     zones = get_voter_zones(situation.report, situation.instances)
     is_complete = all(zones) and len(zones) == len(situation.parameters.member_names)
-    if not (is_complete and has_critical_zone(zones)) or situation.status in {
-        "UPDATE_IN_PROGRESS",
-        "UPDATE_ROLLBACK_IN_PROGRESS",
-    }:
+    if not (is_complete and has_critical_zone(zones)) or (
+        situation.status.is_update and situation.status.may_change_members
+    ):
         return None
     zone = find_critical_zone(zones)
     text = (

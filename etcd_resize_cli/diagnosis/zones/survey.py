@@ -10,6 +10,7 @@ from typing import Any
 
 from etcd_resize.aws import paginate
 from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
+from etcd_resize.model.stack_status import Phase
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.vpc import Ec2Description, find_route_table, lacks_route_to_s3
 from etcd_resize_cli.cloud import denials, networks, power_failures
@@ -141,7 +142,7 @@ def add_zone_findings(
     failed_zones = frozenset(findings.find_zone_failures(observed))
     problems = findings.diagnose_failed_zones(observed)
     problems += findings.diagnose_stranded_orphans(situation, failed_zones)
-    if stack.status.endswith("CLEANUP_IN_PROGRESS"):
+    if stack.status.phase == Phase.CLEANING_UP:
         with denials.skip_on_error("check the terminating instances"):
             problems += findings.diagnose_hanging_cleanup(
                 _list_terminating_instances(account, stack, situation)

@@ -22,6 +22,7 @@ from botocore.exceptions import ConnectionError as BotoConnectionError
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.stack_status import StackStatus
 
 CLIENT_CONFIG = Config(
     connect_timeout=3, read_timeout=20, retries={"total_max_attempts": 3, "mode": "standard"}
@@ -147,10 +148,10 @@ def get_error_code(problem: BaseException | None) -> str:
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
 
 
-def parse_busy_stack_status(error: Refused) -> str:
-    """Return the status of the running operation for which CloudFormation has refused an update, or an empty string."""
+def parse_busy_stack_status(error: Refused) -> StackStatus:
+    """Return the status of the running operation for which CloudFormation has refused an update, or ``UNKNOWN``."""
     match = re.search(r"is in (\w+_IN_PROGRESS) state", error.problem.text)
-    return match[1] if match else ""
+    return StackStatus(match[1]) if match else StackStatus.UNKNOWN
 
 
 def is_outage_error(error: BaseException) -> bool:

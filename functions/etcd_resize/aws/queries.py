@@ -18,6 +18,7 @@ from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normal
 from etcd_resize.model.events import HistoryEntry
 from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.records import is_nested_stack, parse_stack_name
+from etcd_resize.model.stack_status import StackStatus
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
@@ -25,7 +26,7 @@ ZONE_NOT_FOUND_CODE = "NoSuchHostedZone"
 _DEFAULT_JSON_KEY = "password"
 """The JSON key under which Secrets Manager itself stores a password."""
 _OPTIONAL_EVENT_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")
-_COMPLETE_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE"}
+_COMPLETE_STATUSES = {StackStatus.CREATE_COMPLETE, StackStatus.UPDATE_COMPLETE, StackStatus.IMPORT_COMPLETE}
 _DELETED_STATUSES = {"DELETE_COMPLETE", "DELETE_SKIPPED"}
 
 
@@ -66,16 +67,18 @@ def iter_deleted_stacks_that_failed_to_create(cloudformation: Any, name: str) ->
     The descriptions are in the format of DescribeStacks. The iteration ends at the most recent stack that was
     created successfully. CloudFormation keeps deleted stacks for 90 days.
     """
-    deleted = paginate(cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
+    deleted = paginate(
+        cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=[StackStatus.DELETE_COMPLETE]
+    )
     same_name = [stack for stack in deleted if stack["StackName"] == name]
     for stack in sorted(same_name, key=lambda stack: stack["CreationTime"], reverse=True):
         stack_id = stack["StackId"]
         events = iter_stack_events(cloudformation, stack_id)
         statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == stack_id}
-        if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE_STATUSES:
+        if StackStatus.CREATE_IN_PROGRESS in statuses and not statuses & _COMPLETE_STATUSES:
             yield cloudformation.describe_stacks(StackName=stack_id)["Stacks"][0]
         # A stack that only ever had a change set is skipped.
-        elif "REVIEW_IN_PROGRESS" not in statuses or statuses & _COMPLETE_STATUSES:
+        elif StackStatus.REVIEW_IN_PROGRESS not in statuses or statuses & _COMPLETE_STATUSES:
             return
 
 

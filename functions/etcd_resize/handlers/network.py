@@ -34,6 +34,7 @@ from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Missing, Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import StackDescription, State
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning import vpc
 from etcd_resize.planning.changes import is_recovery_pending
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
@@ -63,7 +64,11 @@ had this resource. The replacement markers of those members follow the prefix.""
 CHECK_MEMORY_SEPARATOR = "/check-memory-"
 """If a release after 0.6 created the stack, ``NEW_STACK_ID`` is followed by this separator and by the default of
 SnapshotCheckMemory."""
-ROLLBACK_STATUSES = {"UPDATE_ROLLBACK_IN_PROGRESS", "UPDATE_ROLLBACK_FAILED", "UPDATE_FAILED"}
+ROLLBACK_STATUSES = {
+    StackStatus.UPDATE_ROLLBACK_IN_PROGRESS,
+    StackStatus.UPDATE_ROLLBACK_FAILED,
+    StackStatus.UPDATE_FAILED,
+}
 """The statuses that a stack can show during a rollback. The last two are outdated for a moment after its start."""
 
 Event: TypeAlias = dict[str, Any]
@@ -309,7 +314,9 @@ def _may_be_rollback(stack: StackDescription, subnets: Sequence[str]) -> bool:
     with these ones. For an update, it is the other way round.
     """
     has_subnets = stack.parameters.get("SubnetIds", "").replace(",", " ").split() == [*subnets]
-    return stack.status in ROLLBACK_STATUSES or has_subnets != (stack.status == "UPDATE_IN_PROGRESS")
+    return stack.status in ROLLBACK_STATUSES or has_subnets != (
+        stack.status == StackStatus.UPDATE_IN_PROGRESS
+    )
 
 
 def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:

@@ -248,7 +248,7 @@ def _restart_members_to_disconnect_clients(
         "the members cannot restart while the stack is being updated or repaired",
         "run the same command again when etcd-resize status shows that this has finished",
     )
-    if state.recovery.unfinished or services.stacks.describe(stack.name).status.endswith("_IN_PROGRESS"):
+    if state.recovery.unfinished or services.stacks.describe(stack.name).status.is_changing:
         raise busy_error
 
     def restart_member(step: RestartMember) -> None:

@@ -39,7 +39,7 @@ def _publish_voters(stack: Stack, state: State, view: ClusterView) -> bool:
     zone = stack.services.open_hosted_zone(members[0].zone)
     existing = zone.list_records(members[0].domain)
     # Each event and each recovery writes the state before it changes anything.
-    if stack.services.stacks.describe(stack.name).status.endswith("_IN_PROGRESS") or stack.state != state:
+    if stack.services.stacks.describe(stack.name).status.is_changing or stack.state != state:
         return False
     staying_names = [entry.partition("@")[0] for entry in state.reconciled_member_lists[0]]
     addresses = view.voter_hosts & state.addresses

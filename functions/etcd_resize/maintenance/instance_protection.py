@@ -14,12 +14,6 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
 from etcd_resize.planning.recovery.sources import find_current_members
-from etcd_resize.planning.replacement.self_update import STABLE_STACK_STATUSES
-
-IDLE_STACK_STATUSES = frozenset(
-    {*STABLE_STACK_STATUSES, "UPDATE_ROLLBACK_COMPLETE", "IMPORT_ROLLBACK_COMPLETE"}
-)
-"""The statuses of a stack in which CloudFormation is not about to terminate an instance."""
 
 logger = logging.getLogger(__name__)
 
@@ -51,9 +45,11 @@ def _reconcile_protection(stack: Stack) -> None:
             if not managed.protected or services.instances.is_fully_protected(managed.instance):
                 continue
             status = services.stacks.describe(stack.name).status
+            # In any other status, CloudFormation may be about to terminate an instance.
+            is_idle = status.is_complete and status.has_cluster
             # An event of CloudFormation writes the state before it lifts a protection, so the version is checked last.
             if (
-                status not in IDLE_STACK_STATUSES
+                not is_idle
                 or is_change_running(state, services.clock.time(), status)
                 or services.state_store.read_state(stack.prefix)[1] != version
             ):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from etcd_resize.model.stack_status import StackStatus
+
 RESPONSE_URL_SECONDS = 7200.0
 """How long a response URL is valid. Lambda discards an event after half of that time."""
 
@@ -50,5 +52,4 @@ class Verdict:
 
         A completed rollback sends no event, so that status is an outdated one from before the current operation.
         """
-        status = self.stack_status
-        return "ROLLBACK" in status and not status.endswith("_COMPLETE") if status else None
+        return StackStatus(self.stack_status).is_in_rollback if self.stack_status else None

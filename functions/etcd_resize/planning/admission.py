@@ -15,20 +15,20 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Overtaken
 from etcd_resize.model.events import RESPONSE_URL_SECONDS, Delivery, HistoryEntry, Verdict
-from etcd_resize.model.records import ROLLBACK_STATUS, UPDATE_CLEANUP_STATUS, UPDATE_STATUS, LockRecord
+from etcd_resize.model.records import LockRecord
+from etcd_resize.model.stack_status import StackStatus
 
 MAX_SIGNING_LEAD_SECONDS, MAX_SIGNING_DELAY_SECONDS = 5.0, 30.0
 """How long before and after the start of a turn its event may be signed."""
 _DATE_TRUNCATION_SECONDS = 0.999
 """How much a date can lack, because it has whole seconds, whereas the history has milliseconds."""
-_DELETE_STATUS = "DELETE_IN_PROGRESS"
 _SENDING_STATUSES = frozenset(
     {
-        "CREATE_IN_PROGRESS",
-        UPDATE_STATUS,
-        ROLLBACK_STATUS,
-        "IMPORT_IN_PROGRESS",
-        "IMPORT_ROLLBACK_IN_PROGRESS",
+        StackStatus.CREATE_IN_PROGRESS,
+        StackStatus.UPDATE_IN_PROGRESS,
+        StackStatus.UPDATE_ROLLBACK_IN_PROGRESS,
+        StackStatus.IMPORT_IN_PROGRESS,
+        StackStatus.IMPORT_ROLLBACK_IN_PROGRESS,
     }
 )
 """The statuses in which CloudFormation may be waiting for the response to a Create or an Update."""
@@ -64,7 +64,7 @@ def list_turns(history: Iterable[HistoryEntry], logical_id: str) -> list[Turn]:
                     continue  # CloudFormation reports progress, such as "Resource creation Initiated".
                 turns[-1] = replace(turns[-1], ended_at=entry.time)
             if is_running:
-                turns.append(Turn(stack_status, entry.status == _DELETE_STATUS, entry.time))
+                turns.append(Turn(stack_status, entry.status == "DELETE_IN_PROGRESS", entry.time))
     return turns
 
 
@@ -116,7 +116,14 @@ def judge_event(
     if event.is_delete:
         # One outdated answer must not hide that an update is deleting the cluster.
         seen = {*fallback_statuses, turn.stack_status if turn else ""}
-        status = next((known for known in (_DELETE_STATUS, UPDATE_CLEANUP_STATUS) if known in seen), status)
+        status = next(
+            (
+                known.value
+                for known in (StackStatus.DELETE_IN_PROGRESS, StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS)
+                if known in seen
+            ),
+            status,
+        )
     elif not any(other.is_open for other in turns):
         is_at_rest = bool(status) and _SENDING_STATUSES.isdisjoint(fallback_statuses)
         # If the history ends before the event's date, the status may be just as outdated.

@@ -7,6 +7,7 @@ reconciliation, so it stays false after a recovery, an incomplete rollback or a 
 from __future__ import annotations
 
 from etcd_resize.model.records import State
+from etcd_resize.model.stack_status import StackStatus
 
 CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
@@ -15,7 +16,7 @@ IDLE_STACK_TIMEOUT_SECONDS = 120.0
 
 
 def is_change_running(
-    state: State, now: float, stack_status: str = "", *, grace_seconds: float = 0.0
+    state: State, now: float, stack_status: StackStatus = StackStatus.UNKNOWN, *, grace_seconds: float = 0.0
 ) -> bool:
     """Return whether the holder of the stack's lock may be changing the cluster.
 
@@ -28,7 +29,7 @@ def is_change_running(
     )
     if state.settled or has_finished_recovery:
         return False
-    is_stack_at_rest = bool(stack_status) and not stack_status.endswith("_IN_PROGRESS")
+    is_stack_at_rest = bool(stack_status) and not stack_status.is_changing
     timeout = IDLE_STACK_TIMEOUT_SECONDS if is_stack_at_rest else CLUSTER_EVENT_TIMEOUT_SECONDS
     return now - state.lock.started_at < timeout + grace_seconds
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
@@ -32,7 +33,7 @@ class RestartRefusal:
 
 
 def plan_next_restart(
-    assessment: Assessment, names: Sequence[str], stack_status: str = ""
+    assessment: Assessment, names: Sequence[str], stack_status: StackStatus = StackStatus.UNKNOWN
 ) -> RestartBatch | RestartRefusal:
     """Decide which of the named members restart next, or refuse the restart.
 
@@ -51,7 +52,7 @@ def plan_next_restart(
     member = min(unhealthy or members[:1], key=lambda member: judge_stop(assessment, [member]).risk)
     if (verdict := judge_stop(assessment, [member])).is_unsafe:
         return RestartRefusal(str(verdict), may_be_transient=True)
-    if member.is_serving and stack_status.endswith("_IN_PROGRESS") and "CLEANUP" not in stack_status:
+    if member.is_serving and stack_status.may_change_members:
         return RestartRefusal(
             f"the stack is being changed, which may rely on {member.name}: run this again when etcd-resize status"
             " shows that the update has finished"

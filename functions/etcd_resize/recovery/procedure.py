@@ -45,6 +45,7 @@ from etcd_resize.model.records import IDLE, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.recovery import phases, staging
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
@@ -239,13 +240,13 @@ class _RecoveryProcedure:
         """
         if state.recovery.unfinished or not (self._request.snapshot and observation.has_quorum):
             return
-        stack, status = self._stack, ""
+        stack, status = self._stack, StackStatus.UNKNOWN
         try:
             status = stack.services.stacks.describe(stack.name).status
         except Refused as reason:  # An outage of CloudFormation must not block a restore.
             logger.warning("cannot read the status of the stack: %s", reason)
         has_new_settings = stack.services.state_store.read_settings(stack.prefix) != stack.stored_settings
-        if has_new_settings or status.endswith("_IN_PROGRESS"):
+        if has_new_settings or status.is_changing:
             raise Refused("a change of the stack has begun", "run this again when it has finished")
 
     def _stop_members(self, _: phases.StopMembers) -> None:

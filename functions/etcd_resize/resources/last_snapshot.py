@@ -26,6 +26,7 @@ from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapsho
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import DeletionEvidence, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_current_cluster
@@ -120,7 +121,8 @@ class LastSnapshotSaver:
             observation_problem=observed.unknown.get(Topic.HISTORY, "")
             if was_examined
             else str(observed.problem),
-            destroys_user_data=self._executor.request.verdict.stack_status != "ROLLBACK_IN_PROGRESS",
+            destroys_user_data=self._executor.request.verdict.stack_status
+            != StackStatus.ROLLBACK_IN_PROGRESS,
         )
 
     def _observe_members(self) -> Observations:

@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import instance_power, resource_inventory
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import (
@@ -19,7 +20,7 @@ from etcd_resize_cli.cloud.resource_inventory import (
     Inventory,
     StackResource,
 )
-from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
 from tests.support.fakes.situations import parse_situation
@@ -81,7 +82,7 @@ def test_uploads_are_restored_before_resources_but_after_a_failed_rollback() -> 
         "etcd-resize deploy",
         REPAIR_COMMAND,
     ]
-    assert [problem.command for problem in inventory.list_problems(ROLLBACK_FAILED_STATUS)] == [
+    assert [problem.command for problem in inventory.list_problems(StackStatus.UPDATE_ROLLBACK_FAILED)] == [
         REPAIR_COMMAND,
         REPAIR_COMMAND,
     ]

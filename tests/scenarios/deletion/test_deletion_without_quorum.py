@@ -15,8 +15,9 @@ from etcd_resize.model import snapshot_names
 from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import Health, Member
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, RecoveryRecord
+from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.deletion.unsaved_data import find_last_snapshot_time
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_instance
@@ -265,7 +266,7 @@ def test_failed_creation_is_rolled_back_at_once(world: Outage) -> None:
 @pytest.mark.parametrize("revisions", [(7,), (7, None, None, None)], ids=["lost", "unseen"])
 def test_foreign_template_keeps_its_remedy(world: Outage, revisions: tuple[int | None, ...]) -> None:
     world.keep_only(*revisions)
-    world.stacks.stack = replace(world.stacks.stack, status=UPDATE_CLEANUP_STATUS)
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS)
     with pytest.raises(Refused, match=r"another template, .* RestoreFrom=\S+last-partial-\S+ \(it may lack"):
         world.send_delete()
     assert world.instance_ids[0] in world.instances.protected

@@ -15,7 +15,8 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
-from etcd_resize.model.records import ROLLBACK_STATUS, RecoveryRecord, State
+from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.model.stack_status import StackStatus
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.stack import FakeStack
@@ -41,7 +42,7 @@ def grow_and_begin_rollback(before: str = "true", during: str = "false") -> tupl
 
 def finish_rollback(world: FakeStack, added: list[str]) -> None:
     """Send the rollback's event for ``Cluster`` as CloudFormation does, with the old properties, and clean up."""
-    world.stacks.stack = replace(world.stacks.stack, status=ROLLBACK_STATUS)
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.UPDATE_ROLLBACK_IN_PROGRESS)
     properties, old = (
         events.build_cluster_properties(members, SettingsDigest=world.digest)
         for members in (world.member_entries, [*world.member_entries, *added])

@@ -14,7 +14,7 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request
 from etcd_resize.engine.admission import admit_event
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
-from etcd_resize.model.records import UPDATE_CLEANUP_STATUS
+from etcd_resize.model.stack_status import StackStatus
 from tests.support.fakes.events import build_event
 from tests.support.fakes.resize_state_machine import ResizeStateMachine
 from tests.support.fakes.stack_history import FakeStackHistory
@@ -130,7 +130,7 @@ def test_rollback_in_the_fallback_protects_the_voters_that_it_cannot_remove(flaw
 def test_update_to_a_foreign_template_keeps_the_cluster_in_the_fallback(flaw: str) -> None:
     machine = create_machine(flaw, ProtectMachines="false")
     with pytest.raises(Refused, match="the stack got another template"):
-        send_delete(machine, UPDATE_CLEANUP_STATUS)
+        send_delete(machine, StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS)
     assert machine.world.instances.protected
 
 

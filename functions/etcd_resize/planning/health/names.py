@@ -76,12 +76,7 @@ def select_names_to_check(
 
     ``derived_endpoints`` stands in for ``ClientEndpoints`` if the stack has no outputs, as after a failed rollback.
     """
-    if (
-        not deployed
-        or deployed.status.endswith("_IN_PROGRESS")
-        or state.recovery.unfinished
-        or state.deleting
-    ):
+    if not deployed or deployed.status.is_changing or state.recovery.unfinished or state.deleting:
         return None
     if is_change_running(state, now, deployed.status):
         return None

@@ -133,7 +133,7 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     ]
     if not (affected or uncertainty):
         return Plan(goal)
-    if healing.stack.status.endswith("_IN_PROGRESS"):
+    if healing.stack.status.is_changing:
         return Plan(goal, (Wait("busy", f"the stack is being changed ({healing.stack.status})"),))
     if uncertainty:
         return Plan(goal, (uncertainty,))

@@ -12,9 +12,8 @@ from etcd_resize.model.plan import (
 from etcd_resize.model.records import (
     StackDescription,
 )
+from etcd_resize.model.stack_status import Phase
 
-STABLE_STACK_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE")
-"""The statuses of a stack whose last operation has succeeded."""
 DIVERGED_CAUSE = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""
 REFRESH_PARAMETER = "RefreshDays"
@@ -54,7 +53,7 @@ def find_self_update_problem(
             remedy,
             f"etcd-resize role && {update_command}",
         )
-    if stack.status not in STABLE_STACK_STATUSES and not stack.status.endswith("_IN_PROGRESS"):
+    if stack.status.phase != Phase.SUCCEEDED and not stack.status.is_changing:
         text = f"the last update of the stack failed ({stack.status}), {consequence} until an update succeeds"
         return Problem(
             "stack", text, f"correct its cause and repeat it, or change only {parameter_name}", update_command
@@ -75,6 +74,6 @@ def wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None
 
 def wait_if_stack_busy(stack: StackDescription) -> Wait | None:
     """Return a wait step if an operation on the stack is in progress."""
-    if not stack.status.endswith("_IN_PROGRESS"):
+    if not stack.status.is_changing:
         return None
     return Wait("busy", f"the stack is being changed ({stack.status})")

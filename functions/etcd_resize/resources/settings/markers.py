@@ -15,6 +15,7 @@ from etcd_resize.model.records import (
     is_nested_stack,
     parse_stack_name,
 )
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.replacement.markers import (
     compute_initial_markers,
     compute_next_markers,
@@ -119,7 +120,7 @@ def _read_replacement_markers_from_stacks(services: Services, request: Request) 
     return {
         number: stack.parameters.get(MARKER_PARAMETER, "blue")
         for number, stack in nested
-        if stack.status != "DELETE_COMPLETE"
+        if stack.status != StackStatus.DELETE_COMPLETE
     }
 
 

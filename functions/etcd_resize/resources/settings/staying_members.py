@@ -14,12 +14,12 @@ from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import Refuse, Wait
 from etcd_resize.model.records import (
     STALE_STATUS_SECONDS,
-    UPDATE_STATUS,
     StackDescription,
     State,
     StoredSettings,
 )
 from etcd_resize.model.report import MemberFigures, StoredMember
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import find_resize_blocker
@@ -116,7 +116,7 @@ def _may_be_replaced(stack: Stack, record: StoredSettings, index: int) -> bool:
     except EtcdResizeError as reason:
         logger.warning("cannot check whether member %d moves to another subnet: %s", index + 1, reason)
         return True
-    if description.status != UPDATE_STATUS or not nested:
+    if description.status != StackStatus.UPDATE_IN_PROGRESS or not nested:
         return True
     subnet_ids = [subnet.strip() for subnet in subnets.split(",")]
     return nested.parameters.get("SubnetId") != subnet_ids[index % len(subnet_ids)]
@@ -126,6 +126,8 @@ def _describe_updating_stack(stack: Stack, stack_id: str) -> StackDescription:
     """Return the description of the stack during its update. An outdated one would have the previous parameters."""
     stacks, clock = stack.services.stacks, stack.services.clock
     deadline = clock.monotonic() + STALE_STATUS_SECONDS
-    while (description := stacks.describe(stack_id)).status != UPDATE_STATUS and clock.monotonic() < deadline:
+    while (
+        description := stacks.describe(stack_id)
+    ).status != StackStatus.UPDATE_IN_PROGRESS and clock.monotonic() < deadline:
         clock.sleep(POLL_INTERVAL_SECONDS)
     return description
