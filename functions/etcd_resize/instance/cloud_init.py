@@ -38,7 +38,7 @@ dpkg may have unpacked only partly must be reinstalled. Without confold, dpkg wo
 ``/etc/default/etcd``, and fail."""
 _APT_OPTIONS = "-qo DPkg::Lock::Timeout=600 -o DPkg::Options::=--force-confold"
 """apt waits for its lock, because cloud-init or Debian's daily upgrade may be using apt at the same time.
-``apt-mark hold`` keeps that upgrade from changing the etcd of all members within the same hour."""
+``apt-mark hold`` keeps that upgrade from changing or restarting etcd."""
 _ETCD_UNIT_FILE = """\
 [Unit]
 Description=etcd
@@ -67,6 +67,10 @@ esac"""
 """cloud-init has deprecated the variable, and uses a placeholder if the metadata service does not respond. An
 unknown ID counts as unchanged, because a changed ID makes the script discard the member."""
 _FETCH_CONTENT_TYPE = "text/x-etcd-resize"
+_UPGRADE_HOUR_SCRIPT = f"{INSTANCE_CONFIG_DIR}/upgrade_hour.sh"
+_UPGRADE_HOURS = (4, 8, 10, 12, 14, 16, 18, 20, 22, 0, 2)
+"""The hour of the image's automatic upgrades, by the member's number. The timer adds a random delay of up to an hour.
+Debian's default, 6, is left to the members of earlier releases and of a joined cluster."""
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
@@ -82,11 +86,15 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         )
     if base and not spec.already_validated:
         base_user_data.validate_cloud_init_document(base)
+    upgrade_hour = _UPGRADE_HOURS[instance_files.get_maintenance_slot(spec) % len(_UPGRADE_HOURS)]
     script = join_lines(
         "#cloud-boothook\n#!/bin/sh",
         _READ_INSTANCE_ID,
         instance_files.render_first_boot_script(
-            _build_first_boot_files(spec, base), ETCD_UNIT, "INSTANCE=$instance"
+            _build_first_boot_files(spec, base),
+            ETCD_UNIT,
+            "INSTANCE=$instance",
+            f"sh {_UPGRADE_HOUR_SCRIPT} {upgrade_hour}",
         ),
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
     ).encode()
@@ -124,6 +132,7 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
             spec, launcher_path
         ),
         PROFILE_PATH: render_etcdctl_shell_profile(spec),
+        _UPGRADE_HOUR_SCRIPT: read_program("upgrade_hour.sh"),
         **instance_files.build_agent_files_with_etcd_wrapper(
             spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),

@@ -13,7 +13,6 @@ from __future__ import annotations
 import base64
 import gzip
 import json
-import re
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
@@ -77,12 +76,11 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     # podman and Flatcar's wrapper need root, whichever user the unit in BaseUserData names.
     contents = instance_files.render_etcd_environment_drop_in(enforced | source) + "User=\nGroup=\n"
     pull = _PULL_COMMAND.format(image=spec.image) if spec.image else "true"
-    # etcd-1 to etcd-7 get different weekdays. Other members get the weekday from their address.
-    number = int(re.findall(r"\d+", f"{spec.identity.address} {spec.identity.name}")[-1])
+    weekday = _WEEKDAYS[instance_files.get_maintenance_slot(spec) % len(_WEEKDAYS)]
     install = [
         "/bin/sh",
         "-c",
-        f"sh {INSTANCE_CONFIG_DIR}/container.sh {_WEEKDAYS[number % 7]} && {{ {pull}; }}",
+        f"sh {INSTANCE_CONFIG_DIR}/container.sh {weekday} && {{ {pull}; }}",
     ]
     units = instance_files.render_agent_and_etcd_install_units(spec, install)
     stack_document = {

@@ -131,6 +131,14 @@ _JOURNAL_CONFIG = join_lines("[Journal]", "SystemMaxUse=500M")
 file is written, its default of a tenth of the disk applies until the next boot."""
 
 
+def get_maintenance_slot(spec: MemberSpec) -> int:
+    """Return the number from which the time of a member's operating system updates is derived.
+
+    It is the last number in the member's name, or else in its address.
+    """
+    return int(re.findall(r"\d+", f"{spec.identity.address} {spec.identity.name}")[-1])
+
+
 def get_etcd_flag_name(variable: str) -> str:
     """Return the name of etcd's command-line flag for an environment variable, without the leading dashes."""
     return variable.removeprefix("ETCD_").lower().replace("_", "-")
@@ -298,8 +306,10 @@ def _render_start_after_mount_units(unit: str, data_dir: str) -> dict[str, str]:
     }
 
 
-def render_first_boot_script(files: Mapping[str, str], unit: str, instance_marker: str) -> str:
-    """Render the shell code that writes ``files`` at an instance's first boot.
+def render_first_boot_script(
+    files: Mapping[str, str], unit: str, instance_marker: str, *commands: str
+) -> str:
+    """Render the shell code that writes ``files``, and then runs ``commands``, at an instance's first boot.
 
     The file ``settings`` is written last, and marks the first boot as done. If the image was made from another
     member, the code first removes that member's configuration, and moves its data aside.
@@ -308,9 +318,8 @@ def render_first_boot_script(files: Mapping[str, str], unit: str, instance_marke
     its image was made.
     """
     settings_path = f"{INSTANCE_CONFIG_DIR}/settings"
-    write_commands = "\n".join(
-        render_write_file_command(path, text) for path, text in files.items() if path != settings_path
-    )
+    writes = (render_write_file_command(path, text) for path, text in files.items() if path != settings_path)
+    setup_commands = "\n".join([*writes, *commands])
     return f"""\
 {base_user_data.SCRIPT_MARKER} It makes the instance ready to become a member.
 put() {{ mkdir -p "${{1%/*}}" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"; }}
@@ -320,7 +329,7 @@ rm -f {JOIN_FILE}
 (. {settings_path} && [ -e "$DATA/member" ] && rm -rf "$DATA.left" && mv "$DATA/member" "$DATA.left")
 rm -rf {INSTANCE_CONFIG_DIR} {SYSTEMD_UNIT_DIR}/{unit}.d/97-etcd-resize.conf
 fi
-{write_commands}
+{setup_commands}
 sync # a power cut must not leave empty files behind
 {{
 cat {_render_heredoc(files[settings_path])}

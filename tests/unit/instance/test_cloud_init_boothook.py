@@ -50,7 +50,7 @@ class FakeBoothookInstance:
 
     def boot(self, spec: MemberSpec = SPEC, instance: str = "i-1") -> None:
         text = render(spec, b"").decode()
-        for folder in ("/etc/", "/usr/lib/etcd-resize/", "/var/lib/", "/var/log/", "/run/"):
+        for folder in ("/etc/", "/usr/lib/", "/usr/local/lib/", "/var/lib/", "/var/log/", "/run/"):
             text = text.replace(folder, f"{self.root}{folder}")
         self.run("-c", text, INSTANCE_ID=instance)
 
@@ -308,3 +308,17 @@ def test_repeated_command_reuses_check_result(instance: FakeBoothookInstance) ->
     answers = [instance.run("-c", f"printf '{order}' | sh {agent}") for _ in range(2)]
     assert answers == ["refused: port 2379 is in use\n"] * 2
     assert instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/runs").read_text() == "run\n"
+
+
+def test_each_member_moves_the_upgrades_of_its_image_to_another_hour(tmp_path: Path) -> None:
+    machine = FakeBoothookInstance(tmp_path)
+    timer = machine.prepare_path("/usr/local/lib/systemd/system/apt-daily-upgrade.timer")
+    assert not timer.exists()  # This image has no such timer.
+    machine.prepare_path(f"/usr/lib/systemd/system/{timer.name}").write_text(
+        "[Timer]\nOnCalendar=*-*-* 6:00\n"
+    )
+    times = []
+    for number in range(1, 8):
+        machine.boot(replace(SPEC, identity=Identity("db2", f"db2-{number}", "10.0.0.2")), f"i-1{number}")
+        times.append(timer.read_text().split()[-1])
+    assert times == ["8:00", "10:00", "12:00", "14:00", "16:00", "18:00", "20:00"]
