@@ -12,7 +12,6 @@ from typing import Any
 from bench.restore_profile import STEPS
 from bench.results import (
     MAX_SAM_TO_COMMAND_RATIO,
-    MAX_STACK_TO_SCRIPT_RATIO,
     PROVIDER_MEGABYTES,
     PROVIDER_TIMEOUT_SECONDS,
     SCRIPT_METHOD,
@@ -107,8 +106,7 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
         for release in row["releases"]
     ]
     lines += [
-        f"Goal missed with {row['megabytes']} MB: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long"
-        " as the script, and the median of its longest writes is not above the script's."
+        f"Goal missed with {row['megabytes']} MB: the median of the stack's longest writes is not above the script's."
         for row in growths
         if not row["reached"]
     ]

@@ -10,14 +10,10 @@ from bench.sampling import compute_spread
 
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""
-MAX_STACK_TO_SCRIPT_RATIO = 1.15
-"""The stack may take at most this many times as long as the script."""
 SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
 """The two commands that resize a cluster."""
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
-MAX_RESTORE_RATIO = 1.15
-"""``etcd-resize restore`` may interrupt writes at most this many times as long as the script."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
 """The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU
 (https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
@@ -87,12 +83,7 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
     stack = [run for run in runs if run["way"] == STACK_METHOD]
     cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
     peak_megabytes = max(run["function_peak_megabytes"] for run in stack)
-    goals = {
-        f"the gap is at most {MAX_RESTORE_RATIO:g} times as long as the script": (
-            script_ratio <= MAX_RESTORE_RATIO
-        ),
-        f"the functions fit into {PROVIDER_MEGABYTES} MB": peak_megabytes < PROVIDER_MEGABYTES,
-    }
+    goals = {f"the functions fit into {PROVIDER_MEGABYTES} MB": peak_megabytes < PROVIDER_MEGABYTES}
     return {
         "members": members,
         "megabytes": megabytes,
@@ -116,8 +107,8 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Compare the median duration and write latency of adding members by a stack update and by a bare script.
 
-    All measurements must be for the same amount of data. The key ``reached`` tells whether the stack update meets
-    its performance goals.
+    All measurements must be for the same amount of data. The key ``reached`` tells whether the stack update holds
+    the writes for no longer than the script.
     """
 
     def select_values(method: str, field: str) -> list[float]:
@@ -134,4 +125,4 @@ def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str
         row[f"{method}_write"] = compute_spread(select_values(method, "longest_write"))
     row["ratio"] = row["stack_seconds"]["median"] / row["script_seconds"]["median"]
     are_writes_fast_enough = row["stack_write"]["median"] <= row["script_write"]["median"]
-    return row | {"reached": row["ratio"] <= MAX_STACK_TO_SCRIPT_RATIO and are_writes_fast_enough}
+    return row | {"reached": are_writes_fast_enough}

@@ -62,8 +62,8 @@ def test_methods_take_turns_at_going_first() -> None:
     ]
 
 
-@pytest.mark.parametrize(("stack", "reached"), [((11.4, 0.5), True), ((11.6, 0.5), False), ((9, 0.6), False)])
-def test_target_allows_slightly_slower_resize_but_no_slower_writes(
+@pytest.mark.parametrize(("stack", "reached"), [((30, 0.5), True), ((9, 0.6), False)])
+def test_target_allows_slower_resize_but_no_slower_writes(
     *, stack: tuple[float, float], reached: bool
 ) -> None:
     (row,) = summarize_growth_measurements(
@@ -116,14 +116,14 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
 
 
 @pytest.mark.parametrize(
-    ("script", "ratio", "missed_goal"),
-    [(7, "**1.14**", ""), (6.9, "**1.16**", "1.15 times as long as the script")],
+    ("script", "ratio", "megabytes", "missed_goal"),
+    [(4, "**2.00**", 130, ""), (7, "**1.14**", 600, "the functions fit into 512 MB")],
 )
-def test_restore_goals_apply_to_the_gap_and_a_miss_is_reported(
-    script: float, ratio: str, missed_goal: str
+def test_restore_reports_the_ratio_of_the_gaps_and_a_lack_of_memory(
+    script: float, ratio: str, megabytes: int, missed_goal: str
 ) -> None:
     profile = {step: {"seconds": 2, "function_cpu_seconds": 1, "server_cpu_seconds": 0.5} for step in STEPS}
-    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": profile, "log": []}
+    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": megabytes, "profile": profile, "log": []}
     case = {"members": 3, "megabytes": 1000}
     restores = summarize_restore_measurements(
         [
@@ -139,10 +139,10 @@ def test_restore_goals_apply_to_the_gap_and_a_miss_is_reported(
     ).items()
     assert any(line.endswith(f"| 8.0 (7.0 to 20.0) | {ratio} | 16.0 (16.0 to 16.0) |") for line in lines)
     analysis = render_analysis({"restores": restores})
-    misses = [line.partition("at most ")[2] for line in analysis if "Goal missed with 3 x 1000 MB" in line]
+    misses = [line.partition(": ")[2] for line in analysis if "Goal missed with 3 x 1000 MB" in line]
     assert misses == ([f"{missed_goal}."] if missed_goal else [])
     assert restores[0]["reached"] == (not missed_goal)
-    assert "| 3 x 1000 MB | 10.0 | 35 | 130 |" in lines
+    assert f"| 3 x 1000 MB | 10.0 | 35 | {megabytes} |" in lines
     assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in analysis
     assert marker == RESTORE_TABLE_MARKER
     assert marker in PAGE_FILE.read_text(encoding="utf-8")

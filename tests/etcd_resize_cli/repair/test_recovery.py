@@ -498,7 +498,8 @@ def test_list_of_members_may_have_spaces_and_may_be_repeated(option: str) -> Non
     ("database_megabytes", "snapshot_megabytes", "options", "estimate"),
     [
         (1, 1, {}, "20 seconds"),
-        (1000, 1, {}, "50 seconds"),
+        (100, 1, {}, "30 seconds"),  # Seven of them are etcd's wait for open watches.
+        (1000, 1, {}, "60 seconds"),
         (1, 1000, {}, "20 seconds"),  # The snapshot is unpacked while etcd still serves.
         (2000, 2000, {}, "90 seconds"),
         (5000, 2000, {}, "5 minutes"),

@@ -11,6 +11,8 @@ from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import Observation
 
 STOP_AND_START_SECONDS = 12.0
+OPEN_WATCH_SECONDS = 7.0
+"""How long etcd waits for open watches before it stops. This always counts, because most clusters have some."""
 SAVE_SECONDS_PER_GB = 35.0
 """How long it takes to upload the old data as the final snapshot, and to verify it."""
 UNPACK_SECONDS_PER_GB = 30.0
@@ -32,7 +34,7 @@ def estimate_save_seconds(observation: Observation, snapshot: RestoreSnapshot) -
     """
     members = observation.view.members if observation.view else ()
     database_bytes = max((member.health.db_size for member in members), default=0) or snapshot.size
-    return STOP_AND_START_SECONDS + SAVE_SECONDS_PER_GB * database_bytes / _BYTES_PER_GB
+    return STOP_AND_START_SECONDS + OPEN_WATCH_SECONDS + SAVE_SECONDS_PER_GB * database_bytes / _BYTES_PER_GB
 
 
 def estimate_downtime_seconds(
