@@ -217,7 +217,7 @@ Resources:
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow
+              - Effect: Allow # Also for the warning of a scheduled retirement.
                 Action: ec2:DescribeInstanceStatus
                 Resource: '*' # No resource-level permissions exist for this.
               - Effect: Allow

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -40,6 +40,10 @@ _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
 _RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
 """The scheduled events after which an instance stays down. After all other events, it runs again."""
+_FAST_FAIL_CONFIG = CLIENT_CONFIG.merge(
+    Config(connect_timeout=2, read_timeout=4, retries={"total_max_attempts": 1})
+)
+"""A health report without the images or the scheduled events is better than a late one."""
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +52,7 @@ class Instances:
     """A client for the EC2 instances of the members."""
 
     _ec2 = lazy_client("ec2", retry_throttling=True)
+    _fast_failing_ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG)
 
     def describe_image(self, image: str) -> ImageDescription:
         """Return EC2's description of an image. Raises Refused if the image does not exist."""
@@ -134,11 +139,7 @@ class Instances:
         return find_failure_line(output) or find_last_line(output)
 
     def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
-        """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any.
-
-        EC2 still lists a scheduled event for a week after it is over. The description of such an event begins with
-        ``[``, and the event is ignored.
-        """
+        """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any."""
         try:
             with translate_aws_errors(f"look up the instance {instance}"):
                 response = self._ec2.describe_instance_status(
@@ -150,17 +151,25 @@ class Instances:
             raise
         if not response:
             return Ec2Status(TERMINATED)
-        events = [
-            event
-            for event in response[0].get("Events", [])
-            if event.get("Code") in _RETIREMENT_EVENT_CODES
-            and not event.get("Description", "").startswith("[")
-        ]
         state, zone = response[0]["InstanceState"]["Name"], response[0].get("AvailabilityZone", "")
-        dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
-        stop_date = min(dates, default="an unspecified date" if events else "")
+        stop_date = _parse_scheduled_stop(response[0])
         is_shutting_down = state == "shutting-down"
         return Ec2Status(TERMINATED if is_shutting_down else state, stop_date, zone, is_shutting_down)
+
+    def list_scheduled_stops(self, instances: Sequence[str]) -> dict[str, str]:
+        """Return the date of each stop that AWS has scheduled for these running instances, by instance ID.
+
+        Raise Refused if EC2 does not respond quickly, or does not know one of the instances.
+        """
+        if not instances:  # EC2 would describe all instances of the account.
+            return {}
+        with translate_aws_errors("look up the instances' scheduled events"):
+            response = self._fast_failing_ec2.describe_instance_status(InstanceIds=list(instances))
+        return {
+            status["InstanceId"]: stop_date
+            for status in response.get("InstanceStatuses", [])
+            if (stop_date := _parse_scheduled_stop(status))
+        }
 
     def list_failed_zones(self) -> frozenset[str]:
         """Return the names of the availability zones that EC2 reports as impaired or unavailable."""
@@ -236,14 +245,24 @@ def _is_stopping(description: Mapping[str, Any]) -> bool:
     return bool(description.get("State", {}).get("Name") == "stopping")
 
 
+def _parse_scheduled_stop(status: Mapping[str, Any]) -> str:
+    """Return the date of the first scheduled stop in an instance's status, or an empty string if there is none.
+
+    EC2 still lists an event for a week after it is over, with a description that begins with ``[``.
+    """
+    events = [
+        event
+        for event in status.get("Events", [])
+        if event.get("Code") in _RETIREMENT_EVENT_CODES and not event.get("Description", "").startswith("[")
+    ]
+    dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
+    return min(dates, default="an unspecified date" if events else "")
+
+
 def _is_instance_not_found(error: Refused) -> bool:
     return get_error_code(error).startswith("InvalidInstanceID")
 
 
-_FAST_FAIL_CONFIG = CLIENT_CONFIG.merge(
-    Config(connect_timeout=2, read_timeout=4, retries={"total_max_attempts": 1})
-)
-"""A health report without the images is better than a late one."""
 IMAGE_CACHE_SECONDS = 3600.0
 """How long a warm function caches the newest image. The health function runs every minute, and CloudTrail and
 GuardDuty may charge for each call."""

@@ -30,7 +30,12 @@ from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.name_check import NameCheck
-from etcd_resize.maintenance.observation import add_comparison_and_history, add_live_data, observe_members
+from etcd_resize.maintenance.observation import (
+    add_comparison_and_history,
+    add_live_data,
+    add_scheduled_stops,
+    observe_members,
+)
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import HealthCheck, Observations, Topic
@@ -91,7 +96,7 @@ def check_cluster_health(
         )
     observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
     if on_demand:
-        observed = add_live_data(stack, observed)
+        observed = add_scheduled_stops(stack, add_live_data(stack, observed))
     observed = add_comparison_and_history(stack, observed, store=not (read_only or on_demand))
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(

@@ -15,6 +15,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
 from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
+from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.records import StackDescription
@@ -125,10 +126,7 @@ def heal_dead_member(
             logger.info("%s", plan)
             _start_healing_step(stack, step, healing)
         retirement_warnings = tuple(
-            Problem(
-                "instance",
-                f"AWS stops {desired.instance}, the instance of {desired.name}, on {stop_date}",
-            )
+            describe_scheduled_stop(desired, stop_date)
             for desired in desired_members
             if (stop_date := healing.instances[desired.instance].scheduled_stop_date)
         )

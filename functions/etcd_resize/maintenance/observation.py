@@ -141,6 +141,20 @@ def add_live_data(stack: Stack, observed: Observations) -> Observations:
     return replace(observed, live_data=replace(live_data, revisions=revisions))
 
 
+def add_scheduled_stops(stack: Stack, observed: Observations) -> Observations:
+    """Return a copy of the observations with the stops that AWS has scheduled for the members that respond.
+
+    A silent member's instance may no longer exist, which would fail the lookup for all. An error is only logged.
+    """
+    responding = {member.name for member in observed.evidence if member.is_responding}
+    instances = [managed.desired.instance for managed in observed.state.members if managed.name in responding]
+    try:
+        return replace(observed, scheduled_stops=stack.services.instances.list_scheduled_stops(instances))
+    except (Refused, Retryable) as error:
+        logger.warning("the scheduled events are unknown: %s", error)
+        return observed
+
+
 def add_comparison_and_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:
     """Return a copy of the observations with the comparison of the members, and the history including this check.
 

@@ -168,8 +168,26 @@ def test_instance_scheduled_for_retirement_is_replaced_early(cluster: HealingClu
     healing = cluster.run_health_checks()
     assert healing.step_text == "replace etcd-1"
     assert format_problems(healing.warnings) == (
-        f"AWS stops {cluster.find_instance_id(1)}, {INSTANCE_OF} etcd-1, on 2026-12-30",
+        (
+            f"AWS stops {cluster.find_instance_id(1)}, {INSTANCE_OF} etcd-1, on 2026-12-30:"
+            " etcd-resize replace etcd-1 moves the member to a new instance"
+        ),
     )
+
+
+def test_retirement_is_reported_without_healing_unless_the_lookup_is_denied(
+    cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_health() -> tuple[str, list[str]]:
+        report = check_cluster_health(cluster.world.stack(), read_only=True, on_demand=True)
+        assert report
+        return report.state, [warning.command for warning in report.warnings]
+
+    assert check_health() == ("healthy", [])
+    cluster.ec2.scheduled_stops[cluster.find_instance_id(2)] = "2026-12-30"
+    assert check_health() == ("healthy", ["etcd-resize replace etcd-2"])
+    monkeypatch.setattr(cluster.ec2, "list_scheduled_stops", Mock(side_effect=Forbidden("denied", "")))
+    assert check_health() == ("healthy", [])
 
 
 def test_dead_member_is_replaced_before_retiring_one(cluster: HealingCluster) -> None:

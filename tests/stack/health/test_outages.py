@@ -220,6 +220,12 @@ def publish_unbootable_image(night: OnCallSession) -> None:
         night.world.wait_for_stack_operation()
 
 
+def schedule_retirement(night: OnCallSession) -> None:
+    event = f"{night.world.get_machine(2).instance} instance-retirement 2030-01-01T00:00:00Z"
+    night.cleanup.enter_context(night.world.inject_fault("scheduled-events", event))
+    assert "night-2, on 2030-01-01" in night.desk.run_commands(["etcd-resize status"])  # It exits with 0.
+
+
 def do_nothing(_: OnCallSession) -> None:
     """Change nothing. An alarm keeps firing for minutes after its cause is gone."""
 
@@ -233,6 +239,7 @@ OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] =
     fail_update: ("FailedResize", []),
     cut_power: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
     stop_instance: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
+    schedule_retirement: ("", ["etcd-resize replace night-2"]),
     stop_all_instances: ("NoLeader", ["etcd-resize repair"]),
     remove_two_members: ("MembersOff", ["etcd-resize repair", "etcd-resize replace night-1 night-3"]),
     delete_state: ("HealthErrors", ["etcd-resize repair"]),

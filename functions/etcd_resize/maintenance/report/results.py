@@ -112,6 +112,8 @@ class Observations:
     """The image that new members get."""
     image_creation_times: Mapping[str, float | None] = field(default_factory=dict)
     """The creation time of ``newest_image`` and of each member's image. It is None for a deregistered image."""
+    scheduled_stops: Mapping[str, str] = field(default_factory=dict)
+    """The date of each stop that AWS is known to have scheduled, by instance ID."""
     paused_patroni: tuple[str, ...] | None = None
     """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
     newer_etcd: str = ""

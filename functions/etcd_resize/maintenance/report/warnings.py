@@ -14,9 +14,10 @@ from etcd_resize.maintenance.report.results import (
     find_managed_member,
     get_days_until_function_certificate_expires,
 )
-from etcd_resize.model.membership import Member
+from etcd_resize.model.membership import DesiredMember, Member
 from etcd_resize.model.report import ReportedMember
 from etcd_resize.model.specs import AGENT_VERSION
+from etcd_resize.model.text import format_command
 from etcd_resize.planning import clients
 from etcd_resize.planning.health.authorities import find_expiring_ca_warning
 from etcd_resize.planning.health.evidence import find_early_warnings
@@ -49,6 +50,11 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)
     yield from find_early_warnings(observed.evidence, observed.now)
+    yield from (
+        describe_scheduled_stop(managed.desired, stop_date)
+        for managed in observed.state.members
+        if (stop_date := observed.scheduled_stops.get(managed.desired.instance))
+    )
     yield from _find_snapshot_warnings(observed)
     if check_problem := find_snapshot_check_problem(observed):
         yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
@@ -86,6 +92,13 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     if observed.newest_image and observed.image_creation_times.get(observed.newest_image) is None:
         text = f"new members would get the image {observed.newest_image}, which no longer exists"
         yield Problem("outdated", text, "change ImageId")
+
+
+def describe_scheduled_stop(member: DesiredMember, stop_date: str) -> Problem:
+    """Return the warning that AWS will stop or retire a member's instance."""
+    command = f"etcd-resize replace {format_command(member.name)}"
+    text = f"AWS stops {member.instance}, the instance of {member.name}, on {stop_date}"
+    return Problem("instance", text, f"{command} moves the member to a new instance", command)
 
 
 def _find_dns_warnings(observed: Observations) -> Iterable[Problem]:
