@@ -79,6 +79,8 @@ MAX_JOIN_ATTEMPTS = 3
 MAX_ETCD_EXITS = 3
 """The number of times that a new member's etcd may exit before the join is refused. systemd restarts it after each
 exit."""
+CRASH_LOOP_UPTIME_SECONDS = 5
+"""An etcd that has been running for this long may have overcome the cause of its earlier exits."""
 
 
 @dataclass(frozen=True)
@@ -107,6 +109,8 @@ class DesiredState:
     quotas: Mapping[str, int] = field(default_factory=dict)
     """The database quota of each member that has already been added, in bytes, by the member's address."""
     rollback: bool = False
+    is_recovered: bool = False
+    """Whether a repair or a restore starts the cluster, or has started it."""
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -358,7 +362,8 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
     """Plan the next step to start a new cluster on the first desired member.
 
     The step sends the start command, or waits for etcd if the command has been sent. The step is ``Refuse`` if the
-    instance could not restore its snapshot. An instance that already has data rejects the command.
+    instance could not restore its snapshot, or if its etcd keeps exiting. A recovery waits for such an etcd, because
+    that member may have the newest data. An instance that already has data rejects the command.
     """
     first = target.members[0]
     command = JoinCommand(first, f"{first.identity.name}={first.identity.peer_url}", "new")
@@ -368,10 +373,24 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             return (
                 Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
             )
+        if not target.is_recovered and (exits := _count_failed_starts(status)) >= MAX_ETCD_EXITS:
+            cause = explain_failed_start(first.name, status)
+            return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
         reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
         # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
         return (Wait("start", reason, target.ready_timeout, poll_quickly=True, remedy=CHECK_OPTIONS_REMEDY),)
     return (command,)
+
+
+def _count_failed_starts(status: InstanceStatus) -> int:
+    """Return how often the etcd of a first member has exited, or 0 if its current start may still succeed.
+
+    The agent counts exits only once etcd has written data. Until then, systemd's restarts count if etcd has logged a
+    fatal error. Without one, the unit may be retrying the download of its container image.
+    """
+    if status.unit_state == "inactive" or (status.etcd_uptime_seconds or 0) >= CRASH_LOOP_UPTIME_SECONDS:
+        return 0
+    return max(status.exit_count, status.restarts or 0) if status.fatal_error else status.exit_count
 
 
 def _plan_join(

@@ -118,7 +118,7 @@ def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
 
 
 def explain_failed_start(name: str, status: InstanceStatus) -> Problem:
-    """Explain why the etcd of a learner does not start, or keeps exiting."""
+    """Explain why the etcd of a new member does not start, or keeps exiting."""
     member = MemberEvidence(name, status=status, is_learner=True)
     if cause := _find_resource_problem(member):
         return _advise_parameter(cause)
