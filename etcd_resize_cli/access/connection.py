@@ -14,8 +14,9 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.membership import parse_host
+from etcd_resize.model.pem import have_same_certificates, normalize_blocks
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
-from etcd_resize_cli.access.keys import KEY_FILE, find_certificate_of_private_key
+from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.config_folder import get_config_folder
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
@@ -83,7 +84,9 @@ def _describe_private_key_conflict(bundle: Mapping[str, str], stored: Mapping[st
 
 def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> bytes:
     """Download the CA certificate, the shared client certificate or its key from the stack's S3 bucket."""
-    return bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
+    content = bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
+    # Up to release 0.12, a stack published the user's file as it was uploaded, even with the CA's key in it.
+    return normalize_blocks(content.decode(errors="replace")).encode() if file == CA_FILE else content
 
 
 def read_local_certificate_files(account: Account, stack: Stack) -> list[str]:
@@ -152,16 +155,18 @@ def is_current_or_former_ca(account: Account, stack: Stack, authorities: bytes) 
     versions.
     """
     s3, location = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
+
+    def matches_stored_bundle(**version: str) -> bool:
+        stored = s3.get_object(**location, **version)["Body"].read()
+        return have_same_certificates(stored.decode(errors="replace"), authorities.decode(errors="replace"))
+
     with suppress(ClientError):  # The user may have permission to read only the current version.
-        if s3.get_object(**location)["Body"].read() == authorities:
+        if matches_stored_bundle():
             return True
         versions = s3.list_object_versions(Bucket=location["Bucket"], Prefix=location["Key"]).get(
             "Versions", []
         )
-        return any(
-            s3.get_object(**location, VersionId=version["VersionId"])["Body"].read() == authorities
-            for version in versions
-        )
+        return any(matches_stored_bundle(VersionId=version["VersionId"]) for version in versions)
     return False
 
 

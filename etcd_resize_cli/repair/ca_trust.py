@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import cached_property
 
+from etcd_resize.model.pem import extract_blocks
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.object_versions import find_untrusted_ca_versions
@@ -43,7 +44,7 @@ class CaTrust:
             self._objects.build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
         )
         signed = [
-            (version.last_modified, _split_pem_certificates(content["authority"]))
+            (version.last_modified, extract_blocks(content["authority"]))
             for version, content in certificate_versions
         ]
         return [
@@ -69,7 +70,7 @@ class CaTrust:
         )
         return bool(ca_pem) and (
             not self._trusted_ca_certificates
-            or bool(_split_pem_certificates(ca_pem) & self._trusted_ca_certificates)
+            or not self._trusted_ca_certificates.isdisjoint(extract_blocks(ca_pem))
         )
 
     @cached_property
@@ -78,7 +79,7 @@ class CaTrust:
         return {
             certificate
             for status in self._cluster.instance_statuses.values()
-            for certificate in _split_pem_certificates(status.authorities)
+            for certificate in extract_blocks(status.authorities)
         }
 
     @property
@@ -98,9 +99,3 @@ class CaTrust:
             f" run etcd-resize restore with this snapshot and --stack {self._stack.name}-2, and move your applications"
             " there"
         )
-
-
-def _split_pem_certificates(text: str) -> set[str]:
-    """Return the base64 body of each certificate in a PEM text, without whitespace."""
-    blocks = text.split("-----BEGIN CERTIFICATE-----")[1:]
-    return {"".join(block.partition("-----END")[0].split()) for block in blocks}

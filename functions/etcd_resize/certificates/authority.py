@@ -18,6 +18,7 @@ import hmac
 import importlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,7 @@ from etcd_resize.errors import InvalidRequest, Missing, Refused
 from etcd_resize.model.certificate_fields import AuthorityExpiry, parse_authority_expiry
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Credentials, Identity
+from etcd_resize.model.pem import have_same_certificates, normalize_blocks
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.serialization import from_dict, to_dict
@@ -57,6 +59,7 @@ REVOKED_DOCUMENT = "pki/revoked"
 RENEWED_DOCUMENT = "pki/renewed"
 CRL_CUTOFF_KEY = "crl_cutoff"
 """The key of the CA document under which ``prune_crl`` stores its result. A change of the trusted CAs removes it."""
+OWN_CA_HELP = "docs/guides/tls.md#use-your-own-ca"
 CLIENT_BUNDLE_PREFIX = "client"
 CLIENT_BUNDLE_FILES = (CA_FILE, "client.pem", "client-key.pem")
 
@@ -72,6 +75,7 @@ class CertificateAuthority:
         self._clock = clock
         self._cluster = cluster
         self._tls_settings = tls_settings
+        self._location = tls_settings.adopted_ca_location or f"{cluster}/{CA_DOCUMENT}"
 
     def ensure_authorities(self) -> None:
         """Create any missing CAs, and record which CAs the cluster trusts, as set by the parameter TlsAuthorities.
@@ -109,7 +113,7 @@ class CertificateAuthority:
             # This refuses an order in which an expired CA would sign.
             self._load_authorities(f"{self._cluster}/{CA_DOCUMENT}", document)
             if self._key_store.replace_pki_object_if_unchanged(
-                self._cluster, CA_DOCUMENT, _encode_json(document)
+                self._cluster, CA_DOCUMENT, _encode_json(_normalize_ca_document(CA_DOCUMENT, document))
             ):
                 return
 
@@ -119,13 +123,12 @@ class CertificateAuthority:
         The user's object is not read again, so the stored CA is the one that this event has verified. If the object
         is a stack's export, its field ``revoked`` is ignored, because it lists members that may still be running.
         """
-        document = self._ca_document
         if len(self._trusted_authorities) > 1:
             raise Refused(
                 f"{self._tls_settings.adopted_ca_location} holds two certificate authorities",
                 "upload only the certificate and the key of the one that signs",
             )
-        record = {name: document[name] for name in ("certificate", "key", "crl") if name in document}
+        record = _serialize_ca(self._signing_ca)
         self._key_store.write_encrypted_pki_object(
             self._cluster, CA_DOCUMENT, _encode_json({**record, "authorities": {"1": record}, "trusted": [1]})
         )
@@ -157,7 +160,7 @@ class CertificateAuthority:
         revoked = _add_revoked_serials(self._read_revoked_serials(), serials, self._clock.time())
         return _encode_json(
             {
-                **self._ca_document,
+                **_normalize_ca_document(self._location, self._ca_document),
                 "revoked": revoked,
                 "clients": to_dict(ClientRegistry(clients.certificates)),
             }
@@ -223,9 +226,26 @@ class CertificateAuthority:
                 "adopted": self._tls_settings.adopted_ca_location,
             }
             self._key_store.write_encrypted_pki_object(self._cluster, FUNCTION_DOCUMENT, _encode_json(record))
-        elif renew and self._has_legacy_client_bundle():
-            self._issue_and_store_shared_client_bundle()
-        return Credentials(record["authority"], record["certificate"], record["key"])
+        elif renew:
+            if self._has_legacy_client_bundle():
+                self._issue_and_store_shared_client_bundle()
+            self._normalize_stored_ca_bundles(record)
+        return Credentials(normalize_blocks(record["authority"]), record["certificate"], record["key"])
+
+    def _normalize_stored_ca_bundles(self, function_record: Mapping[str, Any]) -> None:
+        """Rewrite the clients' and the function's copy of the CA bundle if only their encoding is outdated.
+
+        Up to release 0.12, both had the user's file as it was uploaded, even with a private key in it.
+        """
+        bundle, name = self.get_ca_bundle(), f"{CLIENT_BUNDLE_PREFIX}/{CA_FILE}"
+        if function_record["authority"] != bundle:
+            self._key_store.replace_pki_object_if_unchanged(
+                self._cluster, FUNCTION_DOCUMENT, _encode_json({**function_record, "authority": bundle})
+            )
+        with suppress(Missing):  # A deleted file must not block an update.
+            stored = (self._key_store.read_pki_object(self._cluster, name) or b"").decode(errors="replace")
+            if stored != bundle and have_same_certificates(stored, bundle):
+                self._key_store.replace_pki_object_if_unchanged(self._cluster, name, bundle.encode())
 
     def issue_member_certificate(self, identity: Identity, public_key: str) -> pki.SignedCertificate:
         """Issue a member's certificate for the public key that its instance has generated."""
@@ -435,9 +455,8 @@ class CertificateAuthority:
 
     def _needs_new_function_certificate(self, record: Mapping[str, Any]) -> bool:
         """Return whether the Lambda function's certificate is due for renewal, or the CAs have changed."""
-        if (
-            record["adopted"] != self._tls_settings.adopted_ca_location
-            or record["authority"] != self.get_ca_bundle()
+        if record["adopted"] != self._tls_settings.adopted_ca_location or not have_same_certificates(
+            record["authority"], self.get_ca_bundle()
         ):
             return True
         return self.needs_renewal(record["certificate"])
@@ -482,22 +501,19 @@ class CertificateAuthority:
     @cached_property
     def _ca_document(self) -> Mapping[str, Any]:
         """Return the stored CA document. It is read once per event, because each joining member needs it twice."""
-        location = self._tls_settings.adopted_ca_location or f"{self._cluster}/{CA_DOCUMENT}"
         adopted = (
             self._key_store.read_object_from_other_bucket(self._tls_settings.adopted_ca_location)
             if self._tls_settings.adopted_ca_location
             else None
         )
         return _parse_ca_document(
-            location, adopted or self._key_store.read_pki_object(self._cluster, CA_DOCUMENT)
+            self._location, adopted or self._key_store.read_pki_object(self._cluster, CA_DOCUMENT)
         )
 
     @cached_property
     def _trusted_authorities(self) -> list[pki.CaKeyPair]:
         """Return the CAs that the members trust. The first CA signs the certificates."""
-        return self._load_authorities(
-            self._tls_settings.adopted_ca_location or f"{self._cluster}/{CA_DOCUMENT}", self._ca_document
-        )
+        return self._load_authorities(self._location, self._ca_document)
 
     def _load_authorities(self, location: str, document: Mapping[str, Any]) -> list[pki.CaKeyPair]:
         """Load the trusted CAs from a document. Raise Refused if one is invalid, or if the first one has expired.
@@ -505,16 +521,7 @@ class CertificateAuthority:
         Only the first CA signs. Another one may have expired, and the members then reject its certificates.
         """
         additional = [document["authorities"][str(number)] for number in document.get("trusted", [])[1:]]
-        try:
-            authorities = [
-                pki.load_ca(authority.get("certificate"), authority.get("key"), authority.get("crl"))
-                for authority in (document, *additional)
-            ]
-        except InvalidRequest as problem:
-            raise Refused(
-                f"the certificate authority at {location} cannot be used: {problem}",
-                "see docs/guides/migrating.md#with-tls",
-            ) from problem
+        authorities = [_deserialize_ca(location, record) for record in (document, *additional)]
         if (expires := pki.parse_certificate(authorities[0].certificate).expires) <= self._clock.time():
             raise Refused(
                 f"the certificate authority at {location} expired on {format_date(expires)}",
@@ -551,6 +558,33 @@ class CertificateAuthority:
             )
 
 
+def _deserialize_ca(location: str, record: Mapping[str, Any]) -> pki.CaKeyPair:
+    """Parse one CA of the document at ``location``. Raise Refused if it is invalid."""
+    try:
+        return pki.load_ca(record.get("certificate"), record.get("key"), record.get("crl"))
+    except InvalidRequest as problem:
+        raise Refused(
+            f"the certificate authority at {location} cannot be used: {problem}", f"see {OWN_CA_HELP}"
+        ) from problem
+
+
+def _serialize_ca(authority: pki.CaKeyPair) -> dict[str, str]:
+    """Return the fields with which a document stores one CA."""
+    record = {"certificate": authority.certificate, "key": authority.key}
+    return {**record, "crl": authority.crl} if authority.crl else record
+
+
+def _normalize_ca_document(location: str, document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of a CA document in which every CA is encoded again, so that it has no text of the user."""
+    normalized = {**document, **_serialize_ca(_deserialize_ca(location, document))}
+    if "authorities" in document:
+        normalized["authorities"] = {
+            number: _serialize_ca(_deserialize_ca(location, record))
+            for number, record in document["authorities"].items()
+        }
+    return normalized
+
+
 def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]:
     """Parse a CA document. Raise Refused if it is missing, or if it is not a JSON object."""
     if stored is None:
@@ -565,7 +599,7 @@ def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]
     if not isinstance(document, Mapping):
         raise Refused(
             f"the certificate authority at {location} cannot be used: it is not a JSON object",
-            "copy an earlier version of this object over it in S3, or see docs/guides/migrating.md#with-tls",
+            f"copy an earlier version of this object over it in S3, or see {OWN_CA_HELP}",
         )
     return document
 

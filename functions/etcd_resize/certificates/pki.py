@@ -9,25 +9,28 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, cast
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.pem import extract_blocks, normalize_blocks
 from etcd_resize.planning.clients import MAX_REVOKED_CERTIFICATES
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import (
         CertificateIssuerPrivateKeyTypes,
         CertificateIssuerPublicKeyTypes,
+        PrivateKeyTypes,
     )
 
 CA_VALIDITY_DAYS = 7305
@@ -42,6 +45,7 @@ CLOCK_SKEW_ALLOWANCE = timedelta(hours=2)
 synchronized."""
 PROBE_VALIDITY = timedelta(minutes=15)
 """The validity of the certificate with which the peer ports of an existing cluster are probed."""
+CRL_LABEL = "X509 CRL"
 MAX_SERIAL_NUMBER = 2**159 - 1
 FUNCTION_SUBJECT = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "etcd-resize")])
 """The subject of the function's certificate. If authentication is enabled, etcd uses the common name as the user
@@ -72,6 +76,8 @@ class CaKeyPair:
     key: str = field(repr=False)
     chain: str = ""
     """The intermediate CAs that follow each issued certificate, for peers and clients that trust only the root."""
+    crl: str = ""
+    """The revocation list that came with an imported CA."""
 
 
 def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
@@ -105,37 +111,71 @@ def get_ca_creation_time(authority: CaKeyPair) -> float:
 
 
 def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
-    """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates.
+    """Parse an existing CA, and encode it again. Raise InvalidRequest with the reason if it cannot sign certificates.
 
-    ``certificate`` may have further CA certificates in any order. ``crl`` is the CA's earlier revocation list. The
+    ``certificate`` may have further CA certificates in any order. ``crl`` is the CA's earlier revocation list. No
+    other text of these files reaches the result, whose first certificate is the one that belongs to the key. The
     caller must check the expiry, which matters only for a CA that still signs.
     """
     if not isinstance(certificate, str) or not isinstance(key, str):
         raise InvalidRequest("it must be JSON with the strings certificate and key")
     try:
-        bundle = x509.load_pem_x509_certificates(certificate.encode())
-        private_key = serialization.load_pem_private_key(key.encode(), password=None)
+        bundle, private_key = _parse_certificates(certificate), _parse_private_key(key)
         owners = [candidate for candidate in bundle if candidate.public_key() == private_key.public_key()]
-        parsed_certificate = (owners or bundle)[0]
-        constraints = parsed_certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
-    except x509.ExtensionNotFound as problem:
-        raise InvalidRequest("the certificate is not a CA certificate") from problem
-    except (ValueError, TypeError) as problem:
+        signer = _choose_signing_certificate(owners or bundle)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as problem:
         raise InvalidRequest(
             "the certificate and the key must be PEM, and the key without a passphrase"
         ) from problem
-    if not constraints.ca:
-        raise InvalidRequest("the certificate is not a CA certificate")
     if not owners:
         raise InvalidRequest("the key does not belong to the certificate")
-    if parsed_certificate != bundle[0]:  # The other functions take the first certificate as the issuer.
-        certificate = "".join(map(_encode_certificate_pem, dict.fromkeys((parsed_certificate, *bundle))))
-    revoked = parse_revoked_serials(crl, certificate)
+    bundle.sort(key=lambda candidate: (candidate == signer, _rank_by_expiry(candidate)), reverse=True)
+    encoded_bundle = "".join(map(_encode_certificate_pem, bundle))
+    revoked = parse_revoked_serials(crl, encoded_bundle)
     # etcd compares each presented certificate with the list by serial number alone, whichever CA has issued it.
-    chain = (
-        ca for ca in _list_intermediates(parsed_certificate, bundle) if f"{ca.serial_number:x}" not in revoked
+    chain = (ca for ca in _list_intermediates(signer, bundle) if f"{ca.serial_number:x}" not in revoked)
+    return CaKeyPair(
+        encoded_bundle,
+        _encode_private_key_pem(private_key),
+        "".join(map(_encode_certificate_pem, chain)),
+        normalize_blocks(str(crl), CRL_LABEL),
     )
-    return CaKeyPair(certificate, key, "".join(map(_encode_certificate_pem, chain)))
+
+
+def _parse_certificates(text: str) -> list[x509.Certificate]:
+    """Parse the certificates in a user's file. Raise ValueError if it has none, or if one of them is damaged."""
+    pieces = re.split("(?=-----BEGIN CERTIFICATE-----)", text)[1:]
+    if any("-----END" in piece and not extract_blocks(piece) for piece in pieces):
+        raise ValueError("a certificate is not in base64")
+    return x509.load_pem_x509_certificates(normalize_blocks(text).encode())
+
+
+def _parse_private_key(text: str) -> PrivateKeyTypes:
+    """Parse the first private key in a user's file. Raise ValueError if it has none without a passphrase."""
+    label = re.search("-----BEGIN ([A-Z ]*PRIVATE KEY)-----", text)
+    encoded = normalize_blocks(text, label[1]) if label else ""
+    return serialization.load_pem_private_key(encoded.encode(), password=None)
+
+
+def _choose_signing_certificate(candidates: Sequence[x509.Certificate]) -> x509.Certificate:
+    """Return the first CA certificate, or its longest-lived renewal. Raise InvalidRequest if there is none.
+
+    A certificate with another subject or issuer is no renewal, because clients would need another root for it.
+    """
+    authorities = [
+        candidate
+        for candidate in candidates
+        for extension in candidate.extensions
+        if isinstance(extension.value, x509.BasicConstraints) and extension.value.ca
+    ]
+    if not authorities:
+        raise InvalidRequest("the certificate is not a CA certificate")
+    names = authorities[0].subject, authorities[0].issuer
+    return max((ca for ca in authorities if (ca.subject, ca.issuer) == names), key=_rank_by_expiry)
+
+
+def _rank_by_expiry(certificate: x509.Certificate) -> tuple[datetime, bytes]:
+    return certificate.not_valid_after_utc, certificate.signature
 
 
 def _list_intermediates(
@@ -158,13 +198,13 @@ def parse_revoked_serials(crl: object, ca_bundle: str) -> set[str]:
     """
     if not crl:
         return set()
-    if str(crl).count("BEGIN X509 CRL") > 1:
+    if len(blocks := extract_blocks(str(crl), CRL_LABEL)) > 1:
         raise InvalidRequest("its field crl has several revocation lists, and etcd reads only one")
     try:
-        parsed = x509.load_pem_x509_crl(str(crl).encode())
+        parsed = x509.load_pem_x509_crl("".join(blocks).encode())
     except ValueError as problem:
         raise InvalidRequest("its field crl must be a revocation list in PEM") from problem
-    keys = (ca.public_key() for ca in x509.load_pem_x509_certificates(ca_bundle.encode()))
+    keys = (ca.public_key() for ca in _parse_certificates(ca_bundle))
     if not any(parsed.is_signature_valid(cast("CertificateIssuerPublicKeyTypes", key)) for key in keys):
         raise InvalidRequest("the revocation list in its field crl is not signed by this CA")
     if len(parsed) > MAX_REVOKED_CERTIFICATES:
@@ -499,7 +539,7 @@ def _encode_certificate_pem(certificate: x509.Certificate) -> str:
     return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
-def _encode_private_key_pem(key: ec.EllipticCurvePrivateKey) -> str:
+def _encode_private_key_pem(key: PrivateKeyTypes) -> str:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     ).decode()

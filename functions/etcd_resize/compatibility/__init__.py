@@ -77,6 +77,11 @@ Release 0.10 and earlier:
 - ``resources.settings.handler`` and ``resources.cluster`` keep the protection on in an update that turns it off and
   adds members, because the rollback of this release would leave their instances to the cleanup.
 
+Release 0.12 and earlier:
+
+- ``certificates.authority`` rewrites the copies of the CA bundle that have the user's file as it was uploaded.
+  ``instance.agent_status`` ignores the other text of that file, which stays on the existing instances.
+
 All releases:
 
 - ``model.records`` has a default for each field that an earlier release did not store, and ``@json_keys`` keeps the

@@ -21,10 +21,10 @@ from etcd_resize.model.instance_status import (
     UploadResult,
 )
 from etcd_resize.model.load import CpuSample
+from etcd_resize.model.pem import extract_blocks, normalize_blocks
 
 MAX_QUOTED_RESPONSE_LENGTH = 200
 """How many characters of a response that is not understood are kept for error messages."""
-_PEM_PATTERN = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
 
 
 def parse_status(text: str) -> InstanceStatus:
@@ -33,9 +33,16 @@ def parse_status(text: str) -> InstanceStatus:
         return InstanceStatus()
     text = "".join(character for character in text if character.isprintable() or character == "\n")
     first_line, _, details = text.partition("\n")
-    evidence = _parse_evidence(details)
+    # The files come last. Up to release 0.12, the CA's file could have any text of the user between its blocks.
+    fields = details.partition("\n-----BEGIN ")[0]
+    evidence = _parse_evidence(fields)
     if first_line.startswith("ready ") and _is_complete(details, evidence.protocol):
-        return _parse_ready_status(evidence, first_line.removeprefix("ready "), details)
+        return replace(
+            _parse_ready_status(evidence, first_line.removeprefix("ready "), fields),
+            public_key=next(iter(extract_blocks(details, "PUBLIC KEY")), ""),
+            certificate=normalize_blocks(details),
+            authorities=normalize_blocks(details, "AUTHORITY").replace("AUTHORITY-", "CERTIFICATE-"),
+        )
     if first_line.startswith("failed: "):
         return replace(evidence, state=FAILED, last_message=first_line.removeprefix("failed: "))
     if first_line == RUNNING_SCRIPTS_MESSAGE:
@@ -73,9 +80,6 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
         state=READY,
         version=version,
         last_message=_find_value(details, "etcd:") or "",
-        public_key=_extract_pem_blocks("PUBLIC KEY", details),
-        certificate=_extract_pem_blocks("CERTIFICATE", details),
-        authorities=_extract_pem_blocks("AUTHORITY", details).replace("AUTHORITY", "CERTIFICATE"),
         joined=exit_count is not None,
         # The count can be negative, because instances of release 0.4 subtract from a counter that `systemctl
         # restart` has reset to 0.
@@ -143,9 +147,3 @@ def _find_value(details: str, name: str) -> str | None:
 def _find_integer(details: str, name: str) -> int | None:
     value = _find_value(details, name) or ""
     return int(value) if re.fullmatch(r"-?[0-9]{1,20}", value) else None
-
-
-def _extract_pem_blocks(kind: str, text: str) -> str:
-    """Return the PEM blocks of this kind in the text, or an empty string if there are none."""
-    match = re.search(_PEM_PATTERN.format(kind), text)
-    return match[0] if match else ""

@@ -282,7 +282,7 @@ def test_imported_entries_last_until_no_member_trusts_their_ca() -> None:
 
 def test_unusable_list_is_refused() -> None:
     foreign = pki.build_crl(pki.create_ca("theirs", NOW), {}, NOW)
-    for crl, message in (("text", "in PEM"), (foreign, "not signed by this CA"), (CRL * 2, "several")):
+    for crl, message in (("text", "in PEM"), (foreign, "not signed by this CA"), (CRL + foreign, "several")):
         with pytest.raises(InvalidRequest, match=message):
             pki.load_ca(CA.certificate, CA.key, crl)
 

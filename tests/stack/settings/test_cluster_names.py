@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.certificates import pki
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
@@ -169,8 +171,8 @@ def test_connect_reuses_a_legacy_folder_and_separates_accounts(
     other_account_stack = replace(stack, id=stack.id.replace(account.account_id, "210987654321"))
     ca_object = {"Bucket": stack.outputs["SnapshotsBucket"], "Key": "named/client/ca.pem"}
     before = playground.client("s3").get_object(**ca_object)["Body"].read()
-    changed = b"# after a change of the authority\n" + before
-    playground.client("s3").put_object(**ca_object, Body=changed)
+    changed = before + pki.create_ca("named", time.time(), 2).certificate.encode()
+    playground.client("s3").put_object(**ca_object, Body=b"Bag Attributes\n" + changed)
 
     def connect(to: stacks.Stack) -> Path:
         return Path(
@@ -187,7 +189,11 @@ def test_connect_reuses_a_legacy_folder_and_separates_accounts(
             file.write_bytes(authorities)
         return file
 
-    for user, authorities in {"new": None, "current": changed, "outdated": before}.items():
+    for user, authorities in {
+        "new": None,
+        "current": changed,
+        "outdated": before.replace(b"\n", b"\r\n"),
+    }.items():
         ca_file = create_release_0_5_folder(user, authorities)
         assert connect(stack) == ca_file
         assert ca_file.read_bytes() == changed
