@@ -15,13 +15,12 @@ from typing import Any, NamedTuple
 
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
-from etcd_resize.aws import ACCESS_DENIED_CODES, is_permanent_error
+from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error, remove_encoded_message
+from etcd_resize.errors import Forbidden
 from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
 
-HEAD_DENIED_CODE = "403"
-"""The error code of a denied HEAD request to S3, whose response has no body."""
 IAM_MESSAGE_PATTERN = re.compile(r'not authorized to perform: ([\w-]+:\w+)(?: on resource: "?([^\s"]+))?')
 """The denied action and resource in AWS's message. The action can differ from the call's, as ``iam:PassRole`` does."""
 SERVICE_CONTROL_POLICY_MESSAGE = "service control policy"
@@ -60,10 +59,10 @@ def _remember_s3_arn(params: Mapping[str, Any], context: dict[str, Any], **_: ob
 def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any], **_: object) -> None:
     """Record a response if it is a denial, and make sure that its message names the permission."""
     error = parsed.get("Error", {})
-    if error.get("Code") not in {*ACCESS_DENIED_CODES, HEAD_DENIED_CODE}:
+    # A server error means that AWS has denied a call of the service, as when Lambda starts a function.
+    if error.get("Code") not in ACCESS_DENIED_CODES or is_outage_error(ClientError(parsed, model.name)):
         return
-    # EC2 appends a long token, which only an administrator can decode.
-    message = (error.get("Message") or "Access denied").partition(" Encoded authorization failure")[0]
+    message = remove_encoded_message(error.get("Message") or "Access denied")
     if match := IAM_MESSAGE_PATTERN.search(message):
         action, resource = match.groups("")
     else:
@@ -156,6 +155,10 @@ def warn_about_skipped_steps() -> None:
 
 def _get_response(error: BaseException) -> Mapping[str, Any]:
     """Return the response of AWS that an error of boto3 contains, or an empty mapping for any other error."""
+    if (
+        isinstance(error, Forbidden) and error.__cause__
+    ):  # The command shares some clients with the functions.
+        return _get_response(error.__cause__)
     if isinstance(error, WaiterError):
         return error.last_response or {}
     return error.response if isinstance(error, ClientError) else {}

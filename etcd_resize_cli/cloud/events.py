@@ -8,6 +8,7 @@ from datetime import datetime
 from itertools import chain, pairwise
 from typing import Any
 
+from etcd_resize.aws import remove_encoded_message
 from etcd_resize.model.stack_status import Phase, StackStatus
 
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
@@ -24,7 +25,7 @@ CANCELLED_NESTED_STACK_PATTERN = re.compile(
     rf"Embedded stack \S+ was not successfully [^:]*: ?(?:$|User Initiated|{SECONDARY_FAILURE_PATTERN.pattern})"
 )
 """The status reasons of a nested stack that name no cause, as when a sibling's failure has cancelled it."""
-CUSTOM_RESOURCE_MESSAGE_PATTERN = re.compile(r"Message returned: (.*) \(RequestId: [^)]*\)$", re.DOTALL)
+CUSTOM_RESOURCE_MESSAGE_PATTERN = re.compile(r"Message returned: (.*?)(?: \(RequestId: [^)]*\))?$", re.DOTALL)
 MEMBER_STACK_NAME_PATTERN = re.compile(r"-Member(\d)-\w+$")
 """The suffix of the name that CloudFormation gives to a member's nested stack."""
 
@@ -96,7 +97,7 @@ def filter_root_cause_failure_events(events: Iterable[StackEvent]) -> Iterator[S
 
 def extract_error_message(event: StackEvent) -> str:
     """Return the custom resource's own error message from an event, or else CloudFormation's whole reason."""
-    reason = str(event.get("ResourceStatusReason", ""))
+    reason = remove_encoded_message(str(event.get("ResourceStatusReason", "")))
     match = CUSTOM_RESOURCE_MESSAGE_PATTERN.search(reason)
     return match[1] if match else reason
 

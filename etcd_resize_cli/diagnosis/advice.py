@@ -6,7 +6,8 @@ import posixpath
 import re
 from collections.abc import Iterable
 
-from etcd_resize.errors import Problem
+from etcd_resize.errors import MISSING_PERMISSION_PAGE, Problem
+from etcd_resize.model.denials import WITHOUT_DNS, WITHOUT_TLS, select_hints
 from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE, Advice
 
 _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
@@ -19,18 +20,21 @@ def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> 
     pattern matches.
     """
     line = " ".join(message.split())
+    has_remedy = MISSING_PERMISSION_PAGE in line  # A function has translated the denial.
     matches = [
         (pattern, advice)
         for advice in table
         for pattern in advice.patterns
-        if _contains_pattern(line, pattern)
+        if _contains_pattern(line, pattern) and not (advice.is_fallback and has_remedy)
     ]
     if not matches:
         return Problem("stack", message)
-    _, advice = max(matches, key=lambda match: len(match[0]))
+    _, advice = max(matches, key=lambda match: (not match[1].is_fallback, len(match[0])))
     plain_remedy = (
         _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, advice.remedy).replace("**", "").replace("`", "")
     )
+    if MISSING_PERMISSION_PAGE in plain_remedy and not has_remedy:
+        plain_remedy += "".join(f" {hint.advice}." for hint in select_hints(line, (WITHOUT_DNS, WITHOUT_TLS)))
     return Problem("stack", message, plain_remedy, advice.command)
 
 

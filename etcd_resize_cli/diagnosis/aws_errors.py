@@ -20,8 +20,11 @@ class Advice:
     """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
     needs_intact_stack: bool = False
     """Whether the remedy repairs the stack, which is impossible after a failed deletion."""
+    is_fallback: bool = False
+    """Whether the remedy applies only if no other advice matches."""
 
 
+_GRANT_LINK = "[get the call allowed](../incidents/missing-permission.md)"
 AWS_ERROR_ADVICE = (
     Advice(
         ("already has a route with destination-prefix-list-id",),
@@ -105,8 +108,7 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("role/etcd-resize/",),
         "The service role lacks a permission. Run `etcd-resize role`, and repeat the change. If the role was up"
-        " to date, allow it the action that the message names, in its policies and in your service control"
-        " policies, and please report the message.",
+        f" to date, {_GRANT_LINK}, and please report the message.",
         command="etcd-resize role",
     ),
     Advice(
@@ -114,7 +116,7 @@ AWS_ERROR_ADVICE = (
         "A [service role with a prefix](security.md#a-service-role-for-one-prefix) reaches only the resources of its"
         " own stacks. Check that the stack's name begins with the prefix, and that `RolePrefix` and"
         " `PermissionsBoundary` have the values that `etcd-resize samconfig` prints. If they do, run"
-        " `etcd-resize role`, and repeat the change.",
+        f" `etcd-resize role`, and repeat the change. If that fails, too, {_GRANT_LINK}.",
     ),
     Advice(
         ("security token included in the request is expired",),
@@ -231,10 +233,45 @@ AWS_ERROR_ADVICE = (
         " hours, and deploy again.",
     ),
     Advice(
-        ("explicit deny in a service control policy",),
-        "Your organization forbids this call. If the account is locked to one region, add `--region` with that"
-        " region. If the organization demands tags, add `--tag NAME=VALUE` to `etcd-resize role`"
-        " and `etcd-resize deploy`. Otherwise, show the message to its administrator.",
+        (
+            "explicit deny in a service control policy",
+            "explicit deny in a resource control policy",
+            "because no service control policy allows",
+        ),
+        f"Your organization forbids this call, and no grant overrides that. Ask its administrator to {_GRANT_LINK}."
+        " If the policy demands a region or tags, add `--region` or `--tag NAME=VALUE` to `etcd-resize role` and"
+        " `etcd-resize deploy`.",
+    ),
+    Advice(
+        (
+            "is not authorized to",
+            "You are not authorized",
+            "Access denied for operation",
+            "ErrorCode: AccessDenied",
+        ),
+        f"AWS has denied a call, so {_GRANT_LINK}. Unless the message names another role, the caller is the stack's"
+        " service role, or you if it has none.",
+        is_fallback=True,
+    ),
+    Advice(
+        ("Unauthorized tagging operation", "UnauthorizedTaggingOperation"),
+        f"CloudFormation may not tag this resource. If you use the service role, run `etcd-resize role`. If that does"
+        f" not help, {_GRANT_LINK}. For a KMS key, it is `kms:TagResource`.",
+        is_fallback=True,
+    ),
+    Advice(
+        ("new key policy will not allow you to update the key policy",),
+        f"KMS requires that the role which creates a key may call `kms:PutKeyPolicy` on it, so {_GRANT_LINK}.",
+    ),
+    Advice(
+        ("does not have permissions to call",),
+        f"The function's own role or its boundary lacks this permission, so {_GRANT_LINK}.",
+    ),
+    Advice(
+        ("the UserData…HTTP Error 403", "could not install etcd…amazonaws.com…HTTP Error 403"),
+        "S3 has denied a new instance a download. It needs `s3:GetObject` for `ProviderRole`, also in the policy of the"
+        f" VPC's S3 endpoint, so {_GRANT_LINK}.",
+        is_fallback=True,
     ),
     Advice(
         ("Invalid BASE64 encoding of user data",),

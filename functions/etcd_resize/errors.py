@@ -10,16 +10,19 @@ from __future__ import annotations
 
 import copy
 import re
+import traceback
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Literal, Self
 
-MAX_REASON_LENGTH = 240
-"""The length to which a problem's text is shortened for the stack's events. Its remedy is never shortened."""
+_PACKAGE_FOLDER = Path(__file__).parent
 _CLAUSE_PATTERN = re.compile(r".+?(?:[.;:](?= )|$)")
 _COMMAND_PATTERN = re.compile(r"(?<![\w/.-])(?:etcd-resize|etcdctl|etcdutl|aws|sam) [a-z-]")
 RETRY_LATER_REMEDY = "try again later"
-REPORT_BUG_REMEDY = "please report this with the output of etcd-resize logs"
+REPORT_BUG_REMEDY = "please report this message"
+MISSING_PERMISSION_PAGE = "docs/incidents/missing-permission.md"
+DENIAL_REMEDY = f"get the call allowed as {MISSING_PERMISSION_PAGE} describes"
 REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
 DELETE_COMMAND, FAILED_DELETION_PAGE = "etcd-resize delete", "docs/incidents/failed-deletion.md"
 FAILED_DELETION_REMEDY = (
@@ -36,7 +39,7 @@ ProblemKind = Literal[
     "permissions", "deleted-files", "overload", "console",
     "flapping", "downgrade", "starting", "stopped", "unknown",
     "zone", "capacity", "unfenced", "cpu", "security-group", "join", "options", "disowned", "unbuilt",
-    "obsolete-dns", "split", "changed", "rolled-back",
+    "obsolete-dns", "split", "changed", "rolled-back", "denied",
     "new-clients", "dns", "dns-record", "ca-expiring", "ca-expired",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
@@ -60,7 +63,7 @@ class Problem:
         return ": ".join(filter(None, (self.text, self.remedy)))
 
 
-def shorten_message(text: str, limit: int = MAX_REASON_LENGTH) -> str:
+def shorten_message(text: str, limit: int) -> str:
     """Collapse ``text`` into a single line, and shorten that to ``limit`` characters without cutting a command.
 
     If the line is too long, its middle is cut out. An error message starts with the attempted action and ends with
@@ -88,27 +91,21 @@ def quote_value(value: object, limit: int) -> str:
     return repr(text if len(text) <= limit else f"{text[: limit - 3]}...")
 
 
-def summarize_problems(problems: tuple[str, ...]) -> str:
-    """Join error messages into one text of at most ``MAX_REASON_LENGTH`` characters.
+def describe_bug(bug: Exception) -> str:
+    """Name an unexpected exception's class, and the innermost file and line of this package that it has passed.
 
-    If some messages do not fit, the text ends with their number and a reference to the logs.
+    The exception's message is omitted, because it may contain a secret.
     """
-    full_text = "; ".join(problems)
-    if len(full_text) <= MAX_REASON_LENGTH or len(problems) == 1:
-        return shorten_message(full_text)
-    for shown_count in range(len(problems) - 1, 0, -1):
-        suffix = f"; etcd-resize logs has {len(problems) - shown_count} more"
-        text = "; ".join(problems[:shown_count])
-        if len(text) + len(suffix) <= MAX_REASON_LENGTH:
-            return text + suffix
-    return shorten_message(problems[0], MAX_REASON_LENGTH - len(suffix)) + suffix
+    for frame in reversed(traceback.extract_tb(bug.__traceback__)):
+        if (path := Path(frame.filename)).is_relative_to(_PACKAGE_FOLDER):
+            return f"{type(bug).__name__} in {path.relative_to(_PACKAGE_FOLDER.parent)}:{frame.lineno}"
+    return type(bug).__name__
 
 
 class EtcdResizeError(Exception):
     """The base class of all errors in this package.
 
-    ``str(error)`` is the error's ``problem`` on one line, shortened to fit into a stack event. ``full_message`` is
-    the same message without a length limit, for logs and terminals.
+    ``str(error)`` is the error's ``problem`` on one line. Only the response to CloudFormation shortens it.
 
     Lambda passes only an error's class name and message to the caller, so ``kind`` and ``command`` are also class
     attributes.
@@ -118,9 +115,9 @@ class EtcdResizeError(Exception):
     command = ""
 
     def __init__(self, text: str, remedy: str = "") -> None:
-        super().__init__(str(Problem(self.kind, shorten_message(text), " ".join(remedy.split()))))
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
         self.full_message = str(self.problem)
+        super().__init__(" ".join(str(self.problem).split()))
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling without calling the constructor.
@@ -140,6 +137,7 @@ class EtcdResizeError(Exception):
         """Return a copy of this error that has another remedy."""
         error = copy.copy(self)
         EtcdResizeError.__init__(error, self.problem.text, remedy)
+        error.problem = replace(error.problem, kind=self.problem.kind)
         return error
 
     def with_context(self, context: str) -> Refused:
@@ -157,7 +155,7 @@ class InvalidRequest(EtcdResizeError):
 
     def __init__(self, *problems: str) -> None:
         super().__init__("; ".join(problems))
-        self.args, self.problems = (summarize_problems(problems),), problems
+        self.problems = problems
 
 
 class Refused(EtcdResizeError):
@@ -165,6 +163,15 @@ class Refused(EtcdResizeError):
 
     def __init__(self, text: str, remedy: str) -> None:
         super().__init__(text, remedy)
+
+
+class Forbidden(Refused):
+    """AWS has denied a call.
+
+    Nothing can be concluded from this error. It means neither that a resource is absent nor that AWS has an outage.
+    """
+
+    kind = "denied"
 
 
 class Missing(Refused):
@@ -185,14 +192,9 @@ class CannotJoin(Refused):
 
     @classmethod
     def from_problems(cls, problems: Sequence[Problem]) -> Self:
-        """Create an error that lists every problem with its remedy.
-
-        The message is not shortened, because the function's log is deleted with a stack whose creation has failed.
-        """
+        """Create an error that lists every problem with its remedy."""
         causes = " ".join(f"({number}) {problem}." for number, problem in enumerate(problems, 1))
-        error = cls(f"cannot join the existing cluster: {causes if problems[1:] else problems[0]}", "")
-        error.args = (error.full_message,)
-        return error
+        return cls(f"cannot join the existing cluster: {causes if problems[1:] else problems[0]}", "")
 
 
 class MalformedRecord(Refused):

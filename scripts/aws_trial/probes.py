@@ -21,7 +21,7 @@ from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_cod
 from etcd_resize.aws.multipart import SourceObject
 from etcd_resize.aws.queries import build_change_batch, list_domain_records
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud.denials import HEAD_DENIED_CODE, SERVICE_CONTROL_POLICY_MESSAGE
+from etcd_resize_cli.cloud.denials import SERVICE_CONTROL_POLICY_MESSAGE
 from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 
 ACCEPTED = "accepted"
@@ -29,7 +29,7 @@ PARAMETER_VALUE = "a probe of the trial"
 UPLOADED_KEY = "probes/inside"
 MEMORY_SIZES_MB = (3008, 10241)
 """Many new accounts refuse the first size. The second one is more than Lambda gives to an ordinary function."""
-FORBIDDEN_CODES = {*ACCESS_DENIED_CODES, HEAD_DENIED_CODE, "OptInRequired", "SubscriptionRequiredException"}
+FORBIDDEN_CODES = {*ACCESS_DENIED_CODES, "OptInRequired", "SubscriptionRequiredException"}
 """The error codes for a call that a policy or the account's plan forbids."""
 
 

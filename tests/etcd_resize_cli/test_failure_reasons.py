@@ -90,6 +90,13 @@ def test_no_command_is_cut_off(filler: str) -> None:
     assert reason.endswith(f"run etcd-resize replace --stack {STACK} --all InstanceType=t4g.large")
 
 
+def test_reason_has_no_presigned_url() -> None:
+    url = "https://bucket.s3.amazonaws.com/etcd/userdata/etcd-1"
+    assert (
+        deliver(f'GET "{url}?X-Amz-Security-Token=a%2Fb&X-Amz-Signature=0f" failed') == f'GET "{url}" failed'
+    )
+
+
 def test_whole_sentences_are_dropped_if_the_commands_alone_are_too_long() -> None:
     sentences = deliver(". ".join(["Run etcd-resize repair"] * 300)).split(". ")
     assert {*sentences} == {f"Run etcd-resize repair --stack {STACK}"}

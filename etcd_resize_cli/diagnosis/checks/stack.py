@@ -28,7 +28,7 @@ FINDINGS_BY_WAY_OUT = {
     WayOut.RECREATE: Finding(
         "stack",
         "the first deploy has failed",
-        "correct its parameters in the next one",
+        "remove the cause before the next one",
         (Subcommand(("deploy",)),),
     ),
     WayOut.DELETE: Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),

@@ -6,6 +6,7 @@ Only this package imports boto3. This module creates the clients, retries calls,
 from __future__ import annotations
 
 import logging
+import os
 import re
 import socket
 import time
@@ -17,10 +18,11 @@ from typing import Any, TypeVar
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, ParamValidationError
 from botocore.exceptions import ConnectionError as BotoConnectionError
 
-from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
+from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Problem, Refused, Retryable
+from etcd_resize.model.denials import DenialHint, build_denial
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.stack_status import StackStatus
 
@@ -50,17 +52,12 @@ _TCP_KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KE
 _T = TypeVar("_T")
 logger = logging.getLogger(__name__)
 
-ACCESS_DENIED_CODES = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
-_ACCESS_DENIED_REMEDY = (
-    "check PermissionsBoundary and your service control policies, then run etcd-resize status"
-)
-
-
-class Forbidden(Refused):
-    """The function has no permission for the call.
-
-    Nothing can be concluded from this error. It means neither that a resource is absent nor that AWS has an outage.
-    """
+ACCESS_DENIED_CODES = {
+    *("AccessDenied", "AccessDeniedException", "UnauthorizedOperation", "Client.UnauthorizedOperation"),
+    *("KMS.AccessDeniedException", "KMSAccessDeniedException", "EC2AccessDeniedException"),
+    "403",  # S3's response to a HEAD request has no body, and so no other code.
+}
+_ENCODED_MESSAGE_PATTERN = re.compile(r"\.? ?Encoded authorization failure message: ?[\w+/=-]*")
 
 
 def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttling: bool = False) -> Any:
@@ -104,39 +101,43 @@ def enable_tcp_keepalive(client: Any) -> Any:
 
 
 @contextmanager
-def translate_aws_errors(action: str, remedy: str = "", command: str = "") -> Iterator[None]:
-    """Raise Refused if AWS rejects a call inside the block, or does not respond.
+def translate_aws_errors(action: str, remedy: str = "", hints: Iterable[DenialHint] = ()) -> Iterator[None]:
+    """Raise Forbidden if AWS denies a call inside the block, and Refused if the call fails in any other way.
 
-    A missing permission raises the subclass Forbidden. ``action`` completes the message "cannot ...". ``command``
-    is a shell command that grants the function the permission.
+    ``action`` completes the message "cannot ...". ``hints`` apply to a denial, and ``remedy`` to other rejections.
     """
     try:
         yield
     except ClientError as error:
+        if denial := translate_denial(error, action, hints):
+            raise Forbidden.from_problem(denial) from error
         text = f"cannot {action}: {format_aws_error(error)}"
-        if get_error_code(error) in ACCESS_DENIED_CODES:
-            raise Forbidden.from_problem(
-                Problem("refused", text, remedy or _ACCESS_DENIED_REMEDY, command)
-            ) from error
         raise Refused(text, remedy or f"correct that, or {RETRY_LATER_REMEDY}") from error
+    except ParamValidationError as error:
+        raise Refused(f"cannot {action}: the request is invalid", remedy or REPORT_BUG_REMEDY) from error
     except BotoCoreError as error:
         raise Refused(
             f"cannot {action}: AWS gave no answer ({type(error).__name__})", RETRY_LATER_REMEDY
         ) from error
 
 
-@contextmanager
-def translate_aws_errors_with_remedy(action: str, remedy: str, *, retryable_code: str = "") -> Iterator[None]:
-    """Convert every AWS error inside the block into Refused, with ``remedy`` as the advice to the user.
+def translate_denial(error: ClientError, action: str, hints: Iterable[DenialHint] = ()) -> Problem | None:
+    """Return the problem if an error is a denial, and otherwise None.
 
-    An error whose code is ``retryable_code`` raises Retryable instead. ``action`` completes the message "cannot
-    ...".
+    The text names the call and the Lambda function, because some messages of AWS name neither an action nor a role.
     """
-    try:
-        yield
-    except (ClientError, BotoCoreError) as error:
-        error_type = Retryable if retryable_code and get_error_code(error) == retryable_code else Refused
-        raise error_type(f"cannot {action}: {format_aws_error(error)}", remedy) from error
+    if get_error_code(error) not in ACCESS_DENIED_CODES:
+        return None
+    message, function = format_aws_error(error), os.environ.get("AWS_LAMBDA_FUNCTION_NAME")
+    caller = f" of the function {function}" if function else ""
+    return build_denial(
+        f"cannot {action}: {message} (in the call {error.operation_name}{caller})", message, hints
+    )
+
+
+def remove_encoded_message(message: str) -> str:
+    """Remove the long token that EC2 appends to a denial, which only an administrator can decode."""
+    return _ENCODED_MESSAGE_PATTERN.sub("", message)
 
 
 def get_error_code(problem: BaseException | None) -> str:
@@ -240,5 +241,5 @@ def format_aws_error(exception: Exception) -> str:
     """Return the code and the message of an AWS error, for the end of an error message."""
     if isinstance(exception, ClientError):
         error = exception.response.get("Error", {})
-        return f"{error.get('Code', 'error')}: {error.get('Message', '')}"
+        return remove_encoded_message(f"{error.get('Code', 'error')}: {error.get('Message', '')}")
     return str(exception)

@@ -19,7 +19,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
+from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors
 from etcd_resize.aws.multipart import (
     Original,
     SourceObject,
@@ -27,8 +27,15 @@ from etcd_resize.aws.multipart import (
     upload_stream,
     upload_with_server_side_copies,
 )
-from etcd_resize.errors import RETRY_LATER_REMEDY, MalformedRecord, Missing, Overtaken, Refused
+from etcd_resize.errors import (
+    RETRY_LATER_REMEDY,
+    MalformedRecord,
+    Missing,
+    Overtaken,
+    Refused,
+)
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.denials import USERS_OBJECT, WITHOUT_TLS
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
@@ -145,8 +152,7 @@ class ObjectStore:
             return [*paginate(self._s3, "list_objects_v2", key, Bucket=self._name, Prefix=prefix, **options)]
 
     def _translate_errors(self, action: str) -> AbstractContextManager[None]:
-        remedy = "correct the policy of this bucket, or try again later"
-        return translate_aws_errors_with_remedy(f"{action} in the bucket {self._name}", remedy)
+        return translate_aws_errors(f"{action} in the bucket {self._name}", hints=[WITHOUT_TLS])
 
 
 def get_conflict_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
@@ -547,13 +553,10 @@ class SnapshotStore(ObjectStore):
     def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
         """Download the user's ``BaseUserData`` document from ``s3://bucket/key``, reading at most ``max_bytes``.
 
-        The object can be in any bucket. Raises Retryable if access is denied, because a new permission takes effect
-        only after a few seconds.
+        The object can be in any bucket.
         """
         bucket, _, key = uri.removeprefix("s3://").partition("/")
-        with translate_aws_errors_with_remedy(
-            f"read {uri}", "check BaseUserData, and the policy of that bucket", retryable_code="AccessDenied"
-        ):
+        with translate_aws_errors(f"read {uri}", "check BaseUserData", [USERS_OBJECT]):
             return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read(max_bytes))
 
     def _presign(self, bucket: str, key: str, operation: str = "get_object") -> str:
@@ -609,8 +612,7 @@ class KeyStore(ObjectStore):
         The function may not list the user's bucket, so S3 usually denies access to a missing object instead.
         """
         bucket, _, key = location.partition("/")
-        remedy = "check that this object exists, and that the policy of its bucket allows access"
-        with translate_aws_errors_with_remedy(f"read {location}", remedy):
+        with translate_aws_errors(f"read {location}", "check that this object exists", [USERS_OBJECT]):
             try:
                 return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read())
             except self._s3.exceptions.NoSuchKey:

@@ -10,20 +10,23 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import get_error_code, lazy_client, translate_aws_errors_with_remedy
+from etcd_resize.aws import get_error_code, lazy_client, translate_aws_errors
 from etcd_resize.aws.multipart import SourceObject, copy_object
 from etcd_resize.aws.queries import get_bucket_region
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Forbidden, Refused
+from etcd_resize.model.denials import DenialHint
 
 S3_MANAGED_ENCRYPTION = {"ServerSideEncryption": "AES256"}
 """Copies are encrypted with S3-managed keys, because a KMS key could be lost together with the region."""
+_COPY_BUCKET_HINT = DenialHint(
+    "",
+    "A bucket in another account needs the policy in docs/guides/snapshots.md. An empty SnapshotCopyBucket avoids this"
+    " call, but then no snapshot survives the loss of the region or the account",
+)
 
 
 class CopyBucket:
-    """The bucket that ``SnapshotCopyBucket`` names.
-
-    Every method raises Retryable if access is denied, and Refused for any other failure.
-    """
+    """The bucket that ``SnapshotCopyBucket`` names. Every method raises Refused if an S3 call fails."""
 
     _s3 = lazy_client("s3")  # S3 redirects this client to the bucket's region.
 
@@ -79,14 +82,15 @@ class CopyBucket:
 
     def _is_owned_by(self, account: str) -> bool:
         try:
-            return bool(self._get_object_lock_configuration(ExpectedBucketOwner=account))
-        except ClientError:
+            with self._translate_errors("look up the owner of"):
+                return bool(self._get_object_lock_configuration(ExpectedBucketOwner=account))
+        except Forbidden:
             # S3 has just allowed the same request without the owner condition, so the owner differs.
             return False
 
     def _translate_errors(self, action: str) -> AbstractContextManager[None]:
-        return translate_aws_errors_with_remedy(
+        return translate_aws_errors(
             f"{action} SnapshotCopyBucket {self._name}",
             "see docs/guides/snapshots.md",
-            retryable_code="AccessDenied",
+            [_COPY_BUCKET_HINT],
         )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -24,8 +23,9 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
-from etcd_resize.errors import RETRY_LATER_REMEDY, NoCapacity, Refused
+from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused
 from etcd_resize.model.console import find_failure_line, find_last_line
+from etcd_resize.model.denials import WITHOUT_PROTECTION, DenialHint
 from etcd_resize.model.instances import (
     FAILED_ZONE_STATES,
     INSUFFICIENT_CAPACITY_CODE,
@@ -38,6 +38,8 @@ from etcd_resize.model.text import format_command
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
+_UNLISTED = "unlisted"
+_GONE_STATES = (TERMINATED, _UNLISTED)
 _RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
 """The scheduled events after which an instance stays down. After all other events, it runs again."""
 _FAST_FAIL_CONFIG = CLIENT_CONFIG.merge(
@@ -91,41 +93,75 @@ class Instances:
         return {parse_tags(description).get(STACK_ID_TAG, "") for description in descriptions}
 
     def protect(self, instance: str) -> None:
-        """Turn on the stop and termination protection of an instance, unless it is already terminated."""
-        self._set_stop_and_termination_protection(instance, protected=True)
+        """Turn on the stop and termination protection of an instance, unless it is already terminated.
 
-    def unprotect(self, instance: str) -> None:
-        """Turn off the stop and termination protection of an instance. The instance may already be gone."""
-        self._set_stop_and_termination_protection(instance, protected=False)
+        A policy can deny one of the two. The other one is then still turned on, before Forbidden is raised.
+        """
+        denial = None
+        for name in _PROTECTION_ATTRIBUTES:
+            try:
+                with translate_aws_errors(
+                    f"turn on the termination protection of {instance}", hints=[WITHOUT_PROTECTION]
+                ):
+                    self._ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": True}})
+            except Forbidden as error:
+                denial = error
+            except Refused as error:
+                if (
+                    get_error_code(error) == "IncorrectInstanceState"
+                    and self._read_state(instance) == TERMINATED
+                ):
+                    return
+                raise
+        if denial:
+            raise denial
 
-    def is_protected(self, instance: str) -> bool:
-        """Return whether EC2 reports stop or termination protection for the instance.
+    def unprotect(self, instance: str, *, presume_protected: bool = True) -> None:
+        """Turn off the stop and termination protection of an instance. The instance may already be gone.
 
-        EC2 may still report the protection for half a minute after it was turned off. The result is False if the
-        instance is terminated, or if the lookup fails.
+        A denial is ignored if EC2 shows that protection as off. If the lookup fails, ``presume_protected`` decides.
+
+        An instance that hangs in the state ``stopping``, or for which EC2 reports an internal error, keeps its
+        protection, because the outage of its zone must not roll back the update that replaces it. ``etcd-resize
+        repair`` deletes such an instance later.
         """
         for name in _PROTECTION_ATTRIBUTES:
-            attribute = name[0].lower() + name[1:]
             try:
-                response = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
-            except (ClientError, BotoCoreError):
-                # The instance is gone or its state is unknown, so there is nothing to wait for.
-                return False
-            if response.get(name, {}).get("Value"):
-                with suppress(Refused):  # An instance that AWS has terminated keeps its attributes.
-                    return not any(map(_is_terminated, self._describe_instance(instance)))
-                return True
-        return False
+                with translate_aws_errors(f"turn off the termination protection of {instance}"):
+                    self._ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": False}})
+            except Forbidden as denial:
+                if self._read_state(instance) in _GONE_STATES:
+                    return
+                is_on = self._try_to_read_protection(instance, name)
+                if is_on or (is_on is None and presume_protected):
+                    raise
+                logger.warning("there is no sign of %s, so this denial is ignored: %s", name, denial)
+            except Refused as error:
+                if _is_instance_not_found(error) or (state := self._read_state(instance)) in _GONE_STATES:
+                    return
+                if state is None or (state != "stopping" and get_error_code(error) != "InternalError"):
+                    raise
+                logger.warning("the instance stays protected: %s", error)
+                return
+
+    def is_protected(self, instance: str) -> bool | None:
+        """Return whether an instance has stop or termination protection, or None if EC2 does not tell.
+
+        EC2 may still report the protection for half a minute after it was turned off. The result is False for a
+        terminated instance, although one that AWS has terminated keeps its attributes.
+        """
+        result: bool | None = False
+        for name in _PROTECTION_ATTRIBUTES:
+            is_on = self._try_to_read_protection(instance, name)
+            if is_on:
+                return self._read_state(instance) != TERMINATED
+            if is_on is None:
+                result = None
+        return False if result is None and self._read_state(instance) in _GONE_STATES else result
 
     def is_fully_protected(self, instance: str) -> bool:
         """Return whether an instance has both stop and termination protection. Raise Refused if the lookup fails."""
-        with translate_aws_errors(f"look up the protection of {instance}"):
-            for name in _PROTECTION_ATTRIBUTES:
-                attribute = name[0].lower() + name[1:]
-                response = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
-                if not response.get(name, {}).get("Value"):
-                    return False
-        return True
+        return all(self._read_protection(instance, name) for name in _PROTECTION_ATTRIBUTES)
 
     def read_console_line(self, instance: str) -> str:
         """Return the line of the instance's console that shows a failure, or else its last line.
@@ -200,49 +236,46 @@ class Instances:
         with translate_aws_errors(f"restart {instance}"):
             self._ec2.reboot_instances(InstanceIds=[instance])
 
-    def _set_stop_and_termination_protection(self, instance: str, *, protected: bool) -> None:
-        """Turn the stop protection and the termination protection of an instance on or off.
+    def _read_protection(self, instance: str, name: str) -> bool | None:
+        """Return one of the ``_PROTECTION_ATTRIBUTES``, or None if EC2 omits it. Raise Refused if the call fails."""
+        with translate_aws_errors(f"look up the protection of {instance}"):
+            response = self._ec2.describe_instance_attribute(
+                InstanceId=instance, Attribute=name[0].lower() + name[1:]
+            )
+        value: bool | None = response.get(name, {}).get("Value")
+        return value
 
-        A terminated instance is not an error. An unknown instance is an error only when the protection is turned
-        on. An instance that hangs in the state ``stopping``, or for which EC2 reports an internal error, keeps its
-        protection, because the outage of its zone must not roll back the update that replaces it. ``etcd-resize
-        repair`` deletes such an instance later.
-        """
-        change = "turn on" if protected else "turn off"
-        for name in _PROTECTION_ATTRIBUTES:
-            attribute = {name: {"Value": protected}}
-            try:
-                with translate_aws_errors(f"{change} the termination protection of {instance}"):
-                    self._ec2.modify_instance_attribute(InstanceId=instance, **attribute)
-            except Refused as error:
-                if protected and get_error_code(error) != "IncorrectInstanceState":
-                    raise
-                descriptions = [] if _is_instance_not_found(error) else self._describe_instance(instance)
-                if any(map(_is_terminated, descriptions)) or not (descriptions or protected):
-                    return
-                if not protected and (
-                    get_error_code(error) == "InternalError" or any(map(_is_stopping, descriptions))
-                ):
-                    logger.warning("the instance stays protected: %s", error)
-                    return
-                raise
+    def _try_to_read_protection(self, instance: str, name: str) -> bool | None:
+        """Return one of the ``_PROTECTION_ATTRIBUTES``, or None if it is unknown."""
+        try:
+            return self._read_protection(instance, name)
+        except Refused as error:
+            logger.warning("%s", error)
+            return False if _is_instance_not_found(error) else None
 
-    def _describe_instance(self, instance: str) -> list[dict[str, Any]]:
-        """Return a list with the description of the instance, or an empty list if EC2 no longer lists it.
+    def _read_state(self, instance: str) -> str | None:
+        """Return the state of an instance, ``_UNLISTED`` if EC2 does not list it, or None if the lookup fails.
 
         EC2 lists a terminated instance for about an hour, and rejects changes to it with IncorrectInstanceState.
         After that, the instance has no tags, without which the function has no permission to change it.
         """
-        with translate_aws_errors(f"look up the instance {instance}"):
-            return find_instances(self._ec2, {"instance-id": [instance]})
+        try:
+            with translate_aws_errors(f"look up the instance {instance}"):
+                descriptions = find_instances(self._ec2, {"instance-id": [instance]})
+        except Refused as error:
+            logger.warning("%s", error)
+            return None
+        if not descriptions:
+            return _UNLISTED
+        return (
+            TERMINATED
+            if _is_terminated(descriptions[0])
+            else str(descriptions[0].get("State", {}).get("Name", ""))
+        )
 
 
 def _is_terminated(description: Mapping[str, Any]) -> bool:
     return description.get("State", {}).get("Name") in {"shutting-down", TERMINATED}
-
-
-def _is_stopping(description: Mapping[str, Any]) -> bool:
-    return bool(description.get("State", {}).get("Name") == "stopping")
 
 
 def _parse_scheduled_stop(status: Mapping[str, Any]) -> str:
@@ -322,10 +355,13 @@ class Images:
         return parse_stack_parameters(description).get("ImageId", "")
 
     def _read_ssm_parameter(self, parameter: str) -> str:
-        with translate_aws_errors(
-            f"read the SSM parameter {parameter}, which is ImageId",
-            "correct ImageId. A parameter of your own needs the tag etcd-resize=image",
+        missing_tag = DenialHint(
+            "^(?!.*(?:explicit deny|control policy|:parameter/aws/))",
+            "A parameter of your own needs the tag etcd-resize=image",
             f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {format_command(parameter)}"
             " --tags Key=etcd-resize,Value=image",
+        )
+        with translate_aws_errors(
+            f"read the SSM parameter {parameter}, which is ImageId", "correct ImageId", [missing_tag]
         ):
             return str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"])

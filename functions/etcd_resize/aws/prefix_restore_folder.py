@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from etcd_resize.aws import translate_aws_errors
 from etcd_resize.aws.bucket import SnapshotStore
 
 _CHUNK_BYTES = 1024 * 1024
@@ -23,12 +22,8 @@ class PrefixRestoreFolder(SnapshotStore):
             yield from self._s3.get_object(Bucket=self._name, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
 
     def write_object(self, key: str, content: bytes) -> None:
-        """Store an object. If S3 refuses, the error names the permission that the role of release 0.6 lacks."""
-        remedy = (
-            "run etcd-resize role if the stack uses that role, or allow s3:PutObject there in your own"
-            " PermissionsBoundary and policies"
-        )
-        with translate_aws_errors(f"write {key} in the bucket {self._name}", remedy):
+        """Store an object."""
+        with self._translate_errors(f"write {key}"):
             self._s3.put_object(Bucket=self._name, Key=key, Body=content)
 
     def presign_object(self, key: str) -> str:

@@ -16,13 +16,14 @@ from dataclasses import dataclass, replace
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import translate_aws_errors, translate_aws_errors_with_remedy
+from etcd_resize.aws import translate_aws_errors
 from etcd_resize.aws.bucket import SnapshotStore
 from etcd_resize.aws.multipart import Original, SourceObject
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
+from etcd_resize.model.denials import USERS_OBJECT
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
@@ -78,11 +79,7 @@ class RestoreFolder(SnapshotStore):
 
         Presigning a URL checks no permission, so an instance would only find out after its member has stopped.
         """
-        remedy = (
-            "run etcd-resize role if the stack uses that role, or allow s3:PutObject there in your own"
-            " PermissionsBoundary and policies"
-        )
-        with translate_aws_errors(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
+        with self._translate_errors(f"write to {cluster}/restore/"):
             self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
     def verify_and_store_snapshot(
@@ -238,7 +235,7 @@ def _translate_snapshot_errors(uri: str) -> Iterator[None]:
     """Raise Refused, with the snapshot's URI in the message, for any failure to read or parse the snapshot."""
     remedy = "choose another snapshot"
     try:
-        with translate_aws_errors_with_remedy(f"read {uri}", "check this URI, and the policy of that bucket"):
+        with translate_aws_errors(f"read {uri}", "check this URI", [USERS_OBJECT]):
             yield
     except Retryable as error:
         raise Refused(f"the snapshot {uri} is damaged", remedy) from error

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from botocore.exceptions import ClientError
+
 from etcd_resize.aws import (
     NOT_TERMINATED_FILTER,
     PROVIDER_TAG,
@@ -16,7 +18,6 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import is_from_nested_stack
-from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.planning.vpc import (
     CreateEndpoint,
     DeleteEndpoint,
@@ -149,10 +150,8 @@ class S3Endpoints:
             case DeleteEndpoint(endpoint):
                 with translate_aws_errors(f"delete {endpoint}"):
                     response = self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
-                for failed in response.get("Unsuccessful", []):
-                    raise Refused(
-                        f"cannot delete {endpoint}: {failed['Error']['Message']}", RETRY_LATER_REMEDY
-                    )
+                    for failed in response.get("Unsuccessful", []):
+                        raise ClientError(failed, "DeleteVpcEndpoints")
 
     def _create_endpoint(self, step: CreateEndpoint) -> None:
         """Create a gateway endpoint, and copy the policy of the endpoint in ``step.copy_policy_from``, if any."""

@@ -137,6 +137,7 @@ MAX_REJECTIONS = 5
 """The number of error responses from S3 after which the sender gives up."""
 MAX_BACKOFF_SECONDS = 30.0
 _FUNCTION_NAME_PATTERN = re.compile(r":function:(?P<stack>[A-Za-z0-9-]+)-etcd-")
+_SIGNED_QUERY_PATTERN = re.compile(r"\?[^\s?]*(?:X-Amz-|Signature=|AWSAccessKeyId=)[^\s\"']*", re.IGNORECASE)
 
 logger = logging.getLogger(__name__)
 
@@ -192,17 +193,19 @@ def _serialize_response(response: Mapping[str, object]) -> bytes:
     """Serialize a response, and shorten its reason to CloudFormation's limit without cutting a command.
 
     Control characters are removed from the reason, because they would make it impossible to list the stack's events
-    (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1601).
+    (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1601). So is the query of a
+    presigned URL, which an instance may have quoted.
     """
     full_reason = "".join(char if char.isprintable() else " " for char in str(response.get("Reason", "")))
+    full_reason = _SIGNED_QUERY_PATTERN.sub("", full_reason)
     reason, limit = full_reason, len(full_reason)
     # A character can take up to 12 bytes in JSON.
     while len(body := json.dumps({**response, "Reason": reason}).encode()) > MAX_RESPONSE_BYTES and reason:
         limit = limit * 3 // 4
         if limit >= _MIN_TRUNCATED_LENGTH:
             reason = shorten_message(full_reason, limit)
-        else:  # Even the clauses with commands are too long. A remedy comes last, so the beginning has to go.
-            reason = reason.partition(". ")[2] or reason[len(reason) // 4 + 1 :]
+        else:  # Even the clauses with commands are too long. The cause comes first, so the end has to go.
+            reason = reason.rpartition(". ")[0] or reason[: len(reason) * 3 // 4]
     return body
 
 

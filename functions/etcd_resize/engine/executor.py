@@ -212,12 +212,15 @@ class StepExecutor:
     def wait_until_unprotected(self, instances: Iterable[str]) -> None:
         """Wait until EC2 shows the termination protection of these instances as off, or a timeout expires.
 
-        CloudFormation terminates the instances next. A timeout is not an error.
+        CloudFormation terminates the instances next. A timeout is not an error, and a failed lookup proves nothing.
         """
         clock = self.stack.services.clock
         deadline = clock.monotonic() + UNPROTECT_TIMEOUT_SECONDS
         for instance in instances:
-            while self.stack.services.instances.is_protected(instance) and clock.monotonic() < deadline:
+            while (
+                self.stack.services.instances.is_protected(instance) is not False
+                and clock.monotonic() < deadline
+            ):
                 clock.sleep(1)
 
     def _guard_with_lock_and_record_change(self, handler: StepHandler) -> StepHandler:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.model.console import shows_denied_download
+from etcd_resize.model.denials import build_denial
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
@@ -29,6 +32,10 @@ DIAGNOSIS_INTERVAL_SECONDS = 15.0
 examination takes a few seconds, and most learners are promoted earlier."""
 CAUSE_RETENTION_SECONDS = 300.0
 """How long a cause is remembered. Some evidence comes and goes, such as a disk that is full during each transfer."""
+DENIED_DOWNLOAD_TEXT = (
+    "a new instance is denied a download (its UserData needs s3:GetObject for ProviderRole, also in the policy of the"
+    " VPC's S3 endpoint)"
+)
 
 logger = logging.getLogger(__name__)
 
@@ -182,9 +189,13 @@ class ResizeObserver:
             )
         return view
 
-    def format_failure_hints(self) -> str:
-        """Return what the instances know about a failed resize, as clauses to append to its error message."""
-        return self._format_causes_of_unhealthy_voters() + self._format_console_output_hint()
+    def explain_timeout(self, timeout: Problem) -> Problem:
+        """Add what the instances know to the problem of a resize that has timed out."""
+        console_hint = self._format_console_output_hint()
+        text = timeout.text + self._format_causes_of_unhealthy_voters() + console_hint
+        if shows_denied_download(console_hint):
+            return build_denial(f"{DENIED_DOWNLOAD_TEXT}: {text}", "")
+        return replace(timeout, text=text)
 
     def _format_causes_of_unhealthy_voters(self) -> str:
         """Ask the agents of the unhealthy voters for the cause, which a rollback deletes with a new instance."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
+from etcd_resize.errors import DENIAL_REMEDY, REPAIR_COMMAND, Forbidden, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import ManagedMember
@@ -59,7 +59,8 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
     if errors:
         cause = next(iter(errors.values()))
         text = "; ".join(filter(None, (reason, cause.problem.text, f"{', '.join(errors)} may still vote")))
-        raise Refused(text, f"fix this, then run {REPAIR_COMMAND}") from cause
+        first_step = DENIAL_REMEDY if isinstance(cause, Forbidden) else "fix this"
+        raise Refused(text, f"{first_step}, then run {REPAIR_COMMAND}") from cause
 
 
 def _is_out_of_reach_of_cleanup(stack: Stack, managed: ManagedMember) -> bool:

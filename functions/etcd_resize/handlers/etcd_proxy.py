@@ -20,7 +20,14 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from etcd_resize.aws.bucket import SnapshotUploadStore
-from etcd_resize.errors import REPORT_BUG_REMEDY, LearnerBehind, LockedOut, Refused, Retryable
+from etcd_resize.errors import (
+    REPORT_BUG_REMEDY,
+    LearnerBehind,
+    LockedOut,
+    Refused,
+    Retryable,
+    describe_bug,
+)
 from etcd_resize.etcd import key_values, port_probes
 from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.etcd.client import EtcdClient
@@ -251,8 +258,8 @@ class EtcdProxy:
         except Exception as bug:  # noqa: BLE001 - its message may contain a secret
             frames = [f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(bug.__traceback__)]
             logger.error("a bug: %s in %s", type(bug).__name__, " < ".join(frames))  # noqa: TRY400
-            text = f"a defect of the function inside the VPC, {type(bug).__name__} in {frames[-1]}"
-            response = _serialize_error(Refused(text, f"{REPORT_BUG_REMEDY} inside"))
+            text = f"a defect of the function inside the VPC, {describe_bug(bug)}"
+            response = _serialize_error(Refused(text, REPORT_BUG_REMEDY))
         if self._etcd:
             response["left"] = self._etcd.exclude_removed_members_from_probes({})
         return to_dict({**response, "now": self.clock.time()})

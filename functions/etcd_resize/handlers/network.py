@@ -31,7 +31,13 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records
 from etcd_resize.engine.dns_deletion import delete_member_records
-from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Missing, Refused
+from etcd_resize.errors import (
+    REPORT_BUG_REMEDY,
+    EtcdResizeError,
+    Missing,
+    Refused,
+    describe_bug,
+)
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import StackDescription, State
 from etcd_resize.model.stack_status import StackStatus
@@ -106,7 +112,7 @@ def handler(event: object, context: Any) -> None:
         problem = str(reason)
         logger.warning("%s", reason.full_message)
     except Exception as bug:
-        problem = f"the function has a bug ({type(bug).__name__}): {REPORT_BUG_REMEDY} net"
+        problem = f"the function has a bug ({describe_bug(bug)}): {REPORT_BUG_REMEDY}"
         logger.exception("a defect of this function")
     # The deletion of a stack must not fail because of a resource that costs nothing.
     failed = bool(problem) and request["RequestType"] != "Delete"

@@ -14,7 +14,7 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import EtcdResizeError, Refused
+from etcd_resize.errors import EtcdResizeError, Refused, describe_bug
 from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.model.name_check import NameHistory
 from etcd_resize.planning.health import names
@@ -64,7 +64,7 @@ class NameCheck:
             self._failure = error.problem.text
         except Exception as bug:  # The health report must not depend on this check.
             logger.exception("the check of the names has failed")
-            self._failure = f"the check has a bug: {type(bug).__name__}"
+            self._failure = f"the check has a bug: {describe_bug(bug)}"
 
     def _add_records(self, evidence: names.NameEvidence) -> names.NameEvidence:
         zone = self._stack.services.open_hosted_zone(self._state.dns_names[0].zone)

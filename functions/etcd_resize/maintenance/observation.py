@@ -9,7 +9,15 @@ from functools import partial
 
 from etcd_resize.engine.comparison import compare_and_confirm
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
+from etcd_resize.errors import (
+    EtcdResizeError,
+    Forbidden,
+    LockedOut,
+    Problem,
+    Refused,
+    Retryable,
+    Unreached,
+)
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
 from etcd_resize.model.certificate_fields import parse_certificate_expiry
@@ -68,7 +76,7 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
         result, statuses = gateway.examine_with_statuses(
             state.cluster_id, key, f"{observed.now:.0f}", identities
         )
-    except Unreached:
+    except (Forbidden, Unreached):
         raise
     except EtcdResizeError as error:
         if isinstance(error, Retryable) and error.problem.kind == Retryable.kind:

@@ -11,7 +11,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import LockedOut, Refused, Retryable, Unreached
+from etcd_resize.errors import (
+    Forbidden,
+    LockedOut,
+    Refused,
+    Retryable,
+    Unreached,
+)
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
@@ -161,7 +167,7 @@ class RecoveryObserver:
         """
         try:
             return self._stack.connect_to_endpoints(endpoints).view()
-        except (LockedOut, Unreached):
+        except (Forbidden, LockedOut, Unreached):
             raise
         except (Refused, Retryable) as reason:
             logger.info("%s", reason)

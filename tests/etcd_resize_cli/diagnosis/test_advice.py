@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.errors import EtcdResizeError
+from etcd_resize.errors import MISSING_PERMISSION_PAGE, EtcdResizeError
+from etcd_resize.model.denials import build_denial
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.aws_errors import Advice
 from tests.support.fakes.stack import FakeStack
@@ -144,3 +145,33 @@ def test_denial_that_sam_sync_causes_is_no_reason_to_extend_the_role(role: str) 
         " arn:aws:cloudformation:us-east-1:1:stack/orders-AwsSamAutoDependencyLayerNestedStack-1A2B/*"
     )
     assert (problem.remedy.startswith("sam sync adds layers"), problem.command) == (True, "")
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ('Resource handler returned message: "Unauthorized tagging operation"', "kms:TagResource"),
+        ("Access denied for operation 'AWS::Logs::LogGroup'.", "service role"),
+        ("The new key policy will not allow you to update the key policy in the future.", "kms:PutKeyPolicy"),
+        (
+            "The provided execution role does not have permissions to call CreateNetworkInterface on EC2",
+            "own role",
+        ),
+        ("etcd-resize: cannot download the UserData yet: HTTP Error 403: Forbidden", "s3:GetObject"),
+        ("assumed-role/deployer/A is not authorized to perform: route53:CreateHostedZone", "Domain=off"),
+        ("assumed-role/etcd-resize/A is not authorized to perform: kms:CreateKey", "Tls=off"),
+        (
+            "role/etcd-resize-a/AWSCloudFormation may not because no service control policy allows it",
+            "no grant",
+        ),
+    ],
+)
+def test_each_form_of_a_denial_leads_to_the_page(message: str, expected: str) -> None:
+    remedy = look_up_remedy(message).remedy
+    assert expected in remedy
+    assert MISSING_PERMISSION_PAGE in remedy
+
+
+def test_denial_that_a_function_has_translated_gets_no_second_remedy() -> None:
+    message = "assumed-role/etcd-ProviderRole-1/A is not authorized to perform: route53:GetChange"
+    assert look_up_remedy(str(build_denial(message, message))).remedy == ""

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.errors import MAX_REASON_LENGTH, Refused, Retryable
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.plan import parse_first_step_from_log_line
 from etcd_resize.model.port_probes import PortProbes
 from tests.support.fakes import events
@@ -57,7 +57,6 @@ def test_unreachable_advertised_urls_are_refused_with_remedy(host: str) -> None:
         f"advertises the client URL http://{host}:2379, which no other machine can reach: start it with"
         " --advertise-client-urls=http://<its address>:2379"
     )
-    assert len(str(refusal.value)) < MAX_REASON_LENGTH
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.aws import Forbidden
-from etcd_resize.errors import Problem, Retryable
+from etcd_resize.errors import Forbidden, Problem, Retryable
 from etcd_resize.gate import Gate
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member

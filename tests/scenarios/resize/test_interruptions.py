@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import Forbidden, translate_aws_errors
-from etcd_resize.errors import Missing, Refused
+from etcd_resize.aws import translate_aws_errors
+from etcd_resize.errors import Forbidden, Missing, Refused
 from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
 from tests.support.fakes.stack import FakeStack
 

@@ -9,11 +9,10 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.aws import Forbidden
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request
 from etcd_resize.engine.admission import admit_event
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.stack_status import StackStatus
 from tests.support.fakes.events import build_event
 from tests.support.fakes.resize_state_machine import ResizeStateMachine

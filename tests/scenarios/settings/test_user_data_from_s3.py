@@ -9,7 +9,7 @@ from botocore.response import StreamingBody
 from botocore.stub import Stubber
 
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.errors import InvalidRequest, Refused, Retryable
+from etcd_resize.errors import Forbidden, InvalidRequest, Refused
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import Identity
 from tests.support.fakes.bucket import FakeBucket
@@ -74,7 +74,7 @@ def test_access_denied_is_retried_while_permission_propagates() -> None:
         def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
             self.refusals -= 1
             if self.refusals >= 0:
-                raise Retryable(f"cannot read {uri}: AccessDenied")
+                raise Forbidden(f"cannot read {uri}: AccessDenied", remedy="")
             return super().read_base_user_data_from_s3(uri, max_bytes)
 
     world = FakeStack(
@@ -95,5 +95,5 @@ def test_document_is_read_only_up_to_size_limit() -> None:
         s3.add_response("get_object", {"Body": body}, {"Bucket": "shop-files", "Key": "machines.yaml"})
         assert bucket.read_base_user_data_from_s3(DOCUMENT_URI, 13) == b"#cloud-config"
         s3.add_client_error("get_object", "AccessDenied")
-        with pytest.raises(Retryable, match="check BaseUserData, and the policy of that bucket"):
+        with pytest.raises(Forbidden, match="if the object does not exist"):
             bucket.read_base_user_data_from_s3(DOCUMENT_URI, 13)

@@ -11,7 +11,7 @@ from botocore.stub import Stubber
 
 from etcd_resize.aws import multipart
 from etcd_resize.aws.copy_bucket import CopyBucket
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
@@ -164,7 +164,7 @@ def test_copy_bucket_without_object_lock_retention_is_refused(bucket: CopyBucket
     with pytest.raises(Refused, match="cannot use SnapshotCopyBucket copies: NoSuchBucket"):
         bucket.check_is_offsite_with_object_lock("1")
     s3.add_client_error("get_object_lock_configuration", "AccessDenied")
-    with pytest.raises(Retryable, match="AccessDenied"):
+    with pytest.raises(Forbidden, match="AccessDenied"):
         bucket.check_is_offsite_with_object_lock("1")
 
 

@@ -484,6 +484,7 @@ def test_unprotecting_terminated_instance_without_tags_succeeds(instances: Insta
     instances.unprotect(DESIRED_MEMBER.instance)
     ec2.add_client_error("modify_instance_attribute", "UnauthorizedOperation")
     ec2.add_response("describe_instances", build_describe_response("10.0.0.5", None), request)
+    ec2.add_response("describe_instance_attribute", {"DisableApiStop": {"Value": True}})
     with pytest.raises(Refused, match="cannot turn off the termination protection of"):
         instances.unprotect(DESIRED_MEMBER.instance)
 
@@ -521,9 +522,9 @@ def test_instance_is_protected_if_stop_or_termination_protection_is_on(
     for stop, termination in ((True, True), (False, True), (False, False)):
         stub_protection(stop, termination)
         assert instances.is_protected(DESIRED_MEMBER.instance) is (stop or termination)
-    for refusal in ("InvalidInstanceID.NotFound", "UnauthorizedOperation"):
-        ec2.add_client_error("describe_instance_attribute", refusal)
-        assert instances.is_protected(DESIRED_MEMBER.instance) is False
+    for _ in range(2):
+        ec2.add_client_error("describe_instance_attribute", "InvalidInstanceID.NotFound")
+    assert instances.is_protected(DESIRED_MEMBER.instance) is False
 
 
 def test_last_console_line_is_decoded(instances: Instances, ec2: Stubber) -> None:

@@ -54,7 +54,7 @@ def test_denied_object_may_be_missing(monkeypatch: pytest.MonkeyPatch) -> None:
         stubber.add_client_error("get_object", "AccessDenied", http_status_code=403)
         with pytest.raises(Refused) as raised:
             KeyStore("own").read_object_from_other_bucket("theirs/mistyped.json")
-    assert "check that this object exists" in raised.value.problem.remedy
+    assert "if the object does not exist" in raised.value.problem.remedy
 
 
 # Test the hosts of presigned URLs. boto3 builds these URLs offline, so they are the same as with real S3.

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.releases import (
     ARCHIVE_CHECKSUMS,
@@ -128,7 +128,6 @@ def test_release_without_known_checksum_is_refused_with_remedy(
     with pytest.raises(InvalidRequest) as refused:
         choose_etcd_source(EtcdVersion(wanted), form, b"", voters)
     assert sentence in str(refused.value)
-    assert len(str(refused.value)) < MAX_REASON_LENGTH
 
 
 @pytest.mark.parametrize(

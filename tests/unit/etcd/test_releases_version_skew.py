@@ -6,7 +6,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_resize.errors import MAX_REASON_LENGTH
 from etcd_resize.etcd import releases
 
 DOWNGRADE_GUIDE_URL = "https://etcd.io/docs/v3.6/downgrades/"
@@ -87,7 +86,6 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
 )
 def test_a_refusal_says_why_and_names_the_next_step(newcomer: str, voters: list[str], message: str) -> None:
     assert str(releases.find_version_conflict(newcomer, voters)) == message
-    assert len(f"{'n' * 40} cannot join: {message}") < MAX_REASON_LENGTH
 
 
 @pytest.mark.parametrize(

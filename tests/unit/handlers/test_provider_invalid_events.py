@@ -23,7 +23,7 @@ from etcd_resize.cloudformation.request import (
     VOTER_RESOURCE_TYPE,
 )
 from etcd_resize.cloudformation.response import MAX_RESPONSE_BYTES
-from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
 from tests.support.fakes import events
 from tests.support.fakes.events import (
@@ -182,7 +182,6 @@ def is_from_own_stack(payload: dict[str, Any]) -> bool:
 
 def assert_valid_response(response: dict[str, Any], payload: dict[str, Any]) -> None:
     assert len(json.dumps(response)) <= MAX_RESPONSE_BYTES, payload
-    assert len(response["Reason"].replace(" --stack etcd", "")) <= MAX_REASON_LENGTH
     if response["Status"] == "FAILED":
         assert response["Reason"], payload
         assert "Traceback" not in response["Reason"]

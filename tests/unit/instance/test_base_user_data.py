@@ -8,7 +8,7 @@ import gzip
 import pytest
 
 from etcd_resize.cloudformation import validators
-from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, cloud_config
 
 CONFIG = "#cloud-config\ntimezone: Europe/Zürich\n".encode()
@@ -86,7 +86,6 @@ def test_document_that_is_not_a_yaml_mapping_is_refused(base: bytes, sentence: s
     with pytest.raises(InvalidRequest) as refused:
         cloud_config.parse_yaml(base)
     assert sentence in str(refused.value)
-    assert len(str(refused.value)) <= MAX_REASON_LENGTH
 
 
 def test_billion_laughs_document_is_parsed_quickly() -> None:

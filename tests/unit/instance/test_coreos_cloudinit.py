@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.coreos_cloudinit import USER_DOCUMENT_PATH
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
@@ -18,10 +18,9 @@ pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell prog
 
 
 def expect_refusal(base: str | bytes, spec: MemberSpec = ORIGINAL_MEMBER) -> str:
-    """Assert that the document is refused with a message within the length limit, and return the message."""
+    """Assert that the document is refused, and return the message."""
     with pytest.raises(InvalidRequest) as reason:
         render_coreos_script(base, spec)
-    assert len(str(reason.value)) <= MAX_REASON_LENGTH
     return str(reason.value)
 
 

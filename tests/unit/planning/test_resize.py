@@ -8,7 +8,6 @@ from unittest.mock import ANY
 
 import pytest
 
-from etcd_resize.errors import MAX_REASON_LENGTH
 from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import (
     UNKNOWN_MEMBER_LABEL,
@@ -253,7 +252,6 @@ def test_join_waits_for_unhealthy_members_until_timeout(view: ClusterView, reaso
     assert isinstance(step, Wait)
     assert step.timeout == HEALTH_TIMEOUT_SECONDS
     assert reason in step.reason
-    assert len(step.reason) <= MAX_REASON_LENGTH
 
 
 @pytest.mark.parametrize(
@@ -274,7 +272,6 @@ def test_corrupt_alarm_refuses_join_and_removal_immediately(label: str, what_to_
             f"refuse: etcd has raised the alarm CORRUPT on {label}, and refuses all writes: "
         )
         assert what_to_do in refusal
-        assert len(refusal) <= MAX_REASON_LENGTH
 
 
 def build_full_member(number: int, **more: bool) -> Member:
@@ -753,9 +750,6 @@ def test_learner_that_crashes_on_v2_keys_is_removed_and_refusal_names_setting() 
     (refusal,) = plan_steps(goal, build_healthy_view(1), status=dead)
     assert refusal.startswith("refuse: m2 cannot join: the cluster has old keys of the v2 API")
     assert refusal.endswith(f"set {SKIP_CHECK_SETTING} in BaseUserData, which loses them for good")
-    assert len(refusal) + 63 <= MAX_REASON_LENGTH, (
-        "the stack's events have all of it, also with the longest name"
-    )
 
 
 def test_resize_does_not_end_with_a_protected_instance_if_an_election_follows_the_last_removal() -> None:

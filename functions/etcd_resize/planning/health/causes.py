@@ -61,6 +61,8 @@ _FULL_DISK_REMEDY = (
 )
 _UNKNOWN_CAUSE = "the cause is unknown"
 CHECK_OPTIONS_REMEDY = "check EtcdOptions, the options of etcd in BaseUserData, and VolumeSize"
+MAX_LOG_MESSAGE_LENGTH = 240
+"""The number of characters that a cause quotes from a log."""
 _NEW_MEMBER_REMEDIES: dict[ProblemKind, str] = {
     "disk": "increase VolumeSize, or the size of the data volume that BaseUserData mounts",
     "out-of-memory": "choose an InstanceType that has more memory",
@@ -424,4 +426,4 @@ def _quote(message: str) -> str:
 
 def _make_printable(message: str) -> str:
     """Shorten a message from an instance, and escape its control characters."""
-    return escape_text(shorten_message(message))
+    return escape_text(shorten_message(message, MAX_LOG_MESSAGE_LENGTH))

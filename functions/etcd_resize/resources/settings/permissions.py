@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from etcd_resize.aws import Forbidden, call_with_retries
+from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Forbidden, Refused, Retryable
 
 PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
 """How long and how often a denied call is retried, because a permission from the same update takes time to apply."""

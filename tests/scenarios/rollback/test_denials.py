@@ -1,0 +1,149 @@
+"""Test the rollbacks, deletions and second attempts after AWS has denied a call.
+
+The protections go through the real class ``Instances``, because it decides which denials are ignored.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws.ec2 import Instances
+from etcd_resize.engine.deletion import record_observed_protections
+from etcd_resize.engine.executor import UNPROTECT_TIMEOUT_SECONDS
+from etcd_resize.errors import DENIAL_REMEDY, FAILED_DELETION_REMEDY, Forbidden, Refused
+from etcd_resize.model.console import find_failure_line
+from tests.support.fakes.aws import FakeInstances
+from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.stack import FakeStack
+
+STOP, TERMINATION, LOOKUP = "DisableApiStop", "DisableApiTermination", "DescribeInstanceAttribute"
+
+
+@dataclass
+class DenyingEc2:
+    """A client of EC2 whose instances all run. It denies the lookups, or the changes of an attribute."""
+
+    denied: set[str] = field(default_factory=set)
+    protections: set[tuple[str, str]] = field(default_factory=set)
+    """The instance and the attribute of each protection that is on."""
+
+    def modify_instance_attribute(self, **request: Any) -> None:
+        (name,) = request.keys() - {"InstanceId"}
+        self._authorize(name, "ModifyInstanceAttribute")
+        change = self.protections.add if request[name]["Value"] else self.protections.discard
+        change((request["InstanceId"], name))
+
+    def describe_instance_attribute(self, **request: str) -> dict[str, Any]:
+        self._authorize(LOOKUP, LOOKUP)
+        name = "D" + request["Attribute"][1:]
+        return {name: {"Value": (request["InstanceId"], name) in self.protections}}
+
+    def get_paginator(self, _operation: str) -> DenyingEc2:
+        return self
+
+    def paginate(self, **_query: object) -> list[dict[str, Any]]:
+        return [{"Reservations": [{"Instances": [{"State": {"Name": "running"}}]}]}]
+
+    def _authorize(self, subject: str, operation: str) -> None:
+        if subject in self.denied:
+            raise ClientError({"Error": {"Code": "UnauthorizedOperation"}}, operation)
+
+
+@pytest.fixture
+def ec2(monkeypatch: pytest.MonkeyPatch) -> DenyingEc2:
+    client = DenyingEc2()
+    monkeypatch.setattr(Instances, "_ec2", client)
+    for method in ("protect", "unprotect", "is_protected", "is_fully_protected"):
+        monkeypatch.setattr(FakeInstances, method, staticmethod(getattr(Instances(), method)))
+    return client
+
+
+@pytest.mark.parametrize("existing", [{}, {"m1": "10.9.0.1"}], ids=["new", "joined"])
+@pytest.mark.parametrize(
+    "denied", [{STOP}, {TERMINATION}, {STOP, TERMINATION}], ids=["stop", "termination", "both"]
+)
+def test_creation_rolls_back_if_a_protection_is_denied(
+    ec2: DenyingEc2, denied: set[str], existing: dict[str, str]
+) -> None:
+    world, ec2.denied = FakeStack(existing=existing), denied
+    members = [world.launch_member("etcd-1")]
+    with pytest.raises(Forbidden, match="ProtectMachines=false"):
+        world.reconcile(members)
+    assert {name for _, name in ec2.protections} == {STOP, TERMINATION} - denied
+    world.send_cluster_event(members, action="Delete")
+    assert not ec2.protections
+
+
+def test_advised_parameter_avoids_the_denied_call(ec2: DenyingEc2) -> None:
+    world, ec2.denied = FakeStack(settings={"ProtectMachines": "false"}), {STOP, TERMINATION, LOOKUP}
+    for size in (1, 3, 2):
+        world.resize(size)
+    world.delete()
+    assert world.stack().state.deleting
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_denied_resize_rolls_back_completely_and_can_be_repeated(ec2: DenyingEc2, size: int) -> None:
+    world = FakeStack()
+    world.resize(2)
+    ec2.denied = {STOP, TERMINATION}
+    assert DENIAL_REMEDY in world.deploy(size).reason
+    state = world.stack().state
+    assert state.settled
+    assert (
+        sorted(managed.name for managed in state.members) == world.list_member_names() == ["etcd-1", "etcd-2"]
+    )
+    ec2.denied = set()
+    world.resize(size)
+    assert len(ec2.protections) == 2 * size
+
+
+@pytest.mark.parametrize(
+    "denied", [{STOP}, {TERMINATION}, {STOP, LOOKUP}], ids=["stop", "termination", "lookup"]
+)
+def test_deletion_names_the_denied_lifting_of_a_real_protection(ec2: DenyingEc2, denied: set[str]) -> None:
+    world = FakeStack()
+    world.resize(1)
+    ec2.denied = denied
+    with pytest.raises(Forbidden, match="ModifyInstanceAttribute") as denial:
+        world.delete()
+    assert denial.value.problem.remedy == f"{DENIAL_REMEDY}. Then {FAILED_DELETION_REMEDY}"
+    ec2.denied = set()
+    world.delete()
+    assert not ec2.protections
+
+
+@pytest.mark.parametrize("existing", [{}, {"m1": "10.9.0.1"}], ids=["new", "joined"])
+def test_protection_that_cannot_be_looked_up_is_lifted_and_awaited_but_not_recorded(
+    ec2: DenyingEc2, existing: dict[str, str]
+) -> None:
+    world = FakeStack(existing=existing, settings={"ProtectMachines": "false"})
+    world.instances.protect(get_entry_instance(world.create_cluster(1)[0]))
+    ec2.denied, started_at = {LOOKUP}, world.clock.now
+    record_observed_protections(world.stack())
+    assert not world.stack().state.members[0].protected
+    world.delete()
+    assert not ec2.protections
+    assert world.clock.now - started_at >= UNPROTECT_TIMEOUT_SECONDS
+
+
+@pytest.mark.parametrize(
+    "console",
+    [
+        "etcd-resize: cannot download the UserData yet: HTTP Error 403: Forbidden",
+        "ignition[512]: GET result: Forbidden\nEntering emergency mode.",
+        "curl: (22) The requested URL returned error: 403",
+    ],
+)
+def test_denied_download_is_not_blamed_on_the_image(monkeypatch: pytest.MonkeyPatch, console: str) -> None:
+    world = FakeStack(settings={"TimeoutSeconds": "60"})
+    members = [world.launch_member("etcd-1")]
+    world.terminate(members[0])  # Its agent never responds.
+    monkeypatch.setattr(world.instances, "read_console_line", lambda _: find_failure_line(console))
+    with pytest.raises(Refused, match=r"^a new instance is denied a download .*s3:GetObject") as denial:
+        world.reconcile(members)
+    assert denial.value.problem.remedy == DENIAL_REMEDY
