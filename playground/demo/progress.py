@@ -30,8 +30,6 @@ FIXED_ROWS = 12
 FRAMES_PER_SECOND = 4
 PLAIN_UPDATE_INTERVAL_SECONDS = 0.5
 """How often the plain view checks for changes."""
-WRITE_SUMMARY_INTERVAL_SECONDS = 10.0
-"""How often the plain view prints a summary of the writes while no write fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +56,8 @@ class Frame:
     """The names of the running instances, by address."""
     writes: WriteSummary = WriteSummary()
     events: tuple[str, ...] = ()
+    failures: tuple[str, ...] = ()
+    """The events that report a failure."""
     finished: tuple[str, ...] = ()
     """A line for each finished step."""
 
@@ -177,22 +177,29 @@ def format_members(cluster: ClusterView, instances: Mapping[str, str] = MappingP
     )
 
 
-def describe_frame_changes(before: Frame, now: Frame, *, writes: bool = False) -> Iterator[str]:
-    """Yield a line of text for each difference between an earlier state of the demo and the current state.
+def _format_membership(frame: Frame) -> str:
+    """Format the started members as one line that marks the leader and the learners."""
+    return ", ".join(
+        _get_display_name(member, frame.instances)
+        + (" [leader]" if member == frame.cluster.leader else " [learner]" if member.is_learner else "")
+        for member in sort_members_by_name(frame.cluster)
+        if member.started
+    )
 
+
+def describe_frame_changes(before: Frame, now: Frame, *, writes: bool = False) -> Iterator[str]:
+    """Yield a line of text for each step, failure and change of the membership since an earlier state of the demo.
+
+    The other events are left to the report.
     The write summary is included if ``writes`` is true or if another write has failed.
     """
     yield from now.finished[len(before.finished) :]
     if (before.step, before.title) != (now.step, now.title):
         yield f"{now.heading} ({now.elapsed:.1f} s)"
-    yield from now.events[len(before.events) :]
+    yield from now.failures[len(before.failures) :]
     time = f"{now.elapsed:6.1f} s "
-    if format_members(before.cluster, before.instances) != (
-        members := format_members(now.cluster, now.instances)
-    ):
+    if (members := _format_membership(now)) and members != _format_membership(before):
         yield f"{time} members: {members}"
-    if before.instances_without_member_line != now.instances_without_member_line:
-        yield f"{time} {now.instances_without_member_line}"
     if writes or before.writes.failed != now.writes.failed:
         yield (
             f"{time} writes: {now.writes.acked} acknowledged, {now.writes.failed} failed,"
@@ -205,7 +212,7 @@ class PlainView:
 
     def __init__(self, frame: Callable[[], Frame], write: Callable[[str], object]) -> None:
         self._frame, self._write = frame, write
-        self._last_frame = self._last_write_summary_frame = Frame()
+        self._last_frame = Frame()
         self._thread = StoppableThread(self._print_until_stopped, "view")
 
     def __enter__(self) -> Self:
@@ -219,9 +226,6 @@ class PlainView:
     def print_changes(self, *, writes: bool = False) -> None:
         """Print a line for everything that has changed since the last call."""
         now = self._frame()
-        is_due = now.elapsed - self._last_write_summary_frame.elapsed >= WRITE_SUMMARY_INTERVAL_SECONDS
-        if is_due and now.writes != self._last_write_summary_frame.writes:
-            self._last_write_summary_frame, writes = now, True
         for line in describe_frame_changes(self._last_frame, now, writes=writes):
             self._write(line)
         self._last_frame = now

@@ -160,6 +160,9 @@ class Demo:
                 len(ledger.acked_numbers), len(ledger.failures), ledger.retried, ledger.slowest_ms
             ),
             events=format_events(records, self._started),
+            failures=format_events(
+                (record for record in records if record.get("status") == "FAILED"), self._started
+            ),
             finished=tuple(map(report.format_step_result, self._step_results)),
         )
 

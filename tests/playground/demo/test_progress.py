@@ -76,8 +76,7 @@ def test_instances_without_a_member_and_replaced_members_are_marked() -> None:
     text, lines = render_frame(frame), "\n".join(describe_frame_changes(FRAME, frame))
     assert "members; instances without a member: etcd-1 (new)" in text
     assert " etcd-1 (old) " in text
-    assert "members: etcd-1 (old) voter, leader, healthy; etcd-2 learner" in lines
-    assert "  21.5 s  instances without a member: etcd-1 (new)" in lines
+    assert lines == "  21.5 s  members: etcd-1 (old) [leader], etcd-2 [learner], etcd-4"
     stop = {"kind": "machine", "what": "stop", "instance": "i-1"}
     assert label_running_instances_by_address([*records, stop]) == {"h2": "etcd-2", "h9": "etcd-1"}
 
@@ -94,12 +93,13 @@ def test_a_terminal_with_few_rows_shows_fewer_events() -> None:
     assert rows == [23, 24, 25, 28, 28], "one row stays free for the cursor"
 
 
-def test_the_plain_view_writes_each_change_once() -> None:
+def test_the_plain_view_writes_each_step_failure_and_change_of_the_membership_once() -> None:
     later = replace(
         FRAME,
         step=3,
         title="grow 3 → 5",
-        events=(*FRAME.events, "event 21"),
+        events=(*FRAME.events, "event 21", "FAILED: no quorum"),
+        failures=("FAILED: no quorum",),
         cluster=replace(FRAME.cluster, members=(LEADER,)),
         finished=(*FRAME.finished, "grow 1 → 3: 12.0 s"),
         writes=replace(FRAME.writes, failed=2),
@@ -118,14 +118,14 @@ def test_the_plain_view_writes_each_change_once() -> None:
     assert lines == [
         "grow 1 → 3: 12.0 s",
         "Step 3 of 6: grow 3 → 5 (21.5 s)",
-        "event 21",
-        "  21.5 s  members: etcd-1 voter, leader, healthy",
+        "FAILED: no quorum",
+        "  21.5 s  members: etcd-1 [leader]",
         "  21.5 s  writes: 1234 acknowledged, 2 failed, 2 retried, slowest 37 ms",
     ]
     lines.clear()
     view.print_changes()
-    view.print_changes()
-    assert [line.split(":")[1].split(",")[0] for line in lines] == [" 2000 acknowledged"]
+    view.print_changes(writes=True)
+    assert [line.split(":")[1].split(",")[0] for line in lines] == [" 3000 acknowledged"]
 
 
 @pytest.mark.parametrize(("terminal", "plain"), [(True, False), (False, False), (True, True)])
