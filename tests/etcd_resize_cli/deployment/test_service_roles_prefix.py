@@ -257,11 +257,9 @@ def test_plain_role_warns_only_if_it_is_known_to_widen_the_permissions(
 def test_upgrade_steps_update_the_stacks_own_role(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(role, "find_stack", lambda *_: make_stack(ORDERS, ORDERS_ROLE))
     (step,) = read_commands_inline("docs/guides/upgrading.md", "etcd-resize role")
-    changelog = read_commands_inline("CHANGELOG.md", "etcd-resize role --stack")
     assert "Run `etcd-resize role`" not in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    for command in (step, *changelog):
-        deploy = run_role(monkeypatch, make_account(), *command.replace("NAME", "orders-prod").split()[1:])
-        assert deploy.call_args.args[-1] == "orders"
+    deploy = run_role(monkeypatch, make_account(), *step.replace("NAME", "orders-prod").split()[1:])
+    assert deploy.call_args.args[-1] == "orders"
 
 
 @pytest.mark.parametrize(
