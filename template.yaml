@@ -404,8 +404,8 @@ Parameters:
     MaxValue: 300
     Description: >-
       After a member has joined or left, all members must be healthy for this many seconds before the next member is
-      removed. The pause gives clients the time to reconnect. With 0, a removal also does not wait for the clients' DNS
-      caches.
+      removed, and before a growth ends. The pause gives clients the time to reconnect. With 0, a removal also does not
+      wait for the clients' DNS caches.
   TimeoutSeconds:
     Type: Number
     Default: 600
