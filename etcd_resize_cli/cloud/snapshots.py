@@ -27,6 +27,16 @@ def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
     }
 
 
+def is_in_bucket(account: Account, stack: Stack, uri: str) -> bool:
+    """Return whether the stack's bucket is known to have this object. That needs no permission to read it."""
+    bucket, _, key = uri.removeprefix("s3://").partition("/")
+    with denials.skip_on_error("list the snapshots", CommandError):
+        if bucket == stack.get_output("SnapshotsBucket"):
+            objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=key)
+            return any(entry["Key"] == key for entry in objects)
+    return False
+
+
 def try_list_last_snapshots(account: Account, stack: Stack) -> dict[str, int] | None:
     """Return the revision of each last snapshot by its URI, oldest first, or None if they cannot be listed."""
     with denials.skip_on_error("name the last snapshot", CommandError):

@@ -6,18 +6,19 @@ even if the snapshot fails.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import format_aws_error
-from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.maintenance_operations import TakeSnapshot
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.report import UNAVAILABLE, HealthReport
+from etcd_resize.model.report import UNAVAILABLE, HealthReport, StoredMember
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import (
     DeletionEvidence,
@@ -25,13 +26,15 @@ from etcd_resize.planning.deletion import (
     list_snapshot_candidates,
     plan_deletion,
 )
-from etcd_resize.planning.health.assessment import assess_cluster
-from etcd_resize_cli.cloud import denials, resource_inventory
+from etcd_resize.planning.departure import DeparturePlan, may_be_shared, plan_departure
+from etcd_resize.planning.health.assessment import Assessment, assess_cluster
+from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
+from etcd_resize_cli.cloud import denials, resource_inventory, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, fetch_processed_template, send_request
 from etcd_resize_cli.compatibility.role_revision import get_template_release
-from etcd_resize_cli.deletion.saved_data import describe_contents, list_snapshots_and_last_recovery
+from etcd_resize_cli.deletion.saved_data import describe_contents, read_catalog
 from etcd_resize_cli.diagnosis import members, v2_keys
 from etcd_resize_cli.errors import CommandError
 
@@ -45,18 +48,38 @@ RESOURCES_NEEDED_FOR_DELETION = {
 }
 """The logical IDs of the resources without which a deletion fails."""
 FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM = (0, 12)
+FIRST_RELEASE_THAT_REPLACES_EXPIRED_ORIGIN = (0, 13)
+FIRST_RELEASE_THAT_LEAVES_BESIDE_UNHEALTHY = (0, 13)
 
 
 @dataclass(frozen=True)
 class DeletionForecast:
     """What the stack's functions are expected to do in a deletion."""
 
-    health: HealthReport = field(default_factory=HealthReport)
-    """The cluster's health report, which is empty if it is unavailable."""
+    assessment: Assessment = field(default_factory=lambda: assess_cluster(HealthReport()))
     obstacle: str = ""
-    """Why the data would not be saved, and what to do about that. It is empty if no obstacle is known."""
+    """Why the data would not be saved, and what to do about that. It is empty if no obstacle is known.
+
+    An obstacle permits ``--without-snapshot``, so a refused departure must not be stored here.
+    """
     bucket_description: str = "stays."
     """What the deletion saves. The text completes a sentence that begins with "The bucket NAME"."""
+    source: RecoverySource | None = None
+    """The data that is kept forever if there is no quorum."""
+    departure: DeparturePlan | None = None
+    """How the stack leaves a joined cluster. It is None if the whole cluster goes, or if there is no health report."""
+    is_followed: bool = True
+    """Whether the functions get to act. They take no further snapshot if the command continues an earlier deletion."""
+
+    @property
+    def health(self) -> HealthReport:
+        """Return the cluster's health report, which is empty if it is unavailable."""
+        return self.assessment.report
+
+    @property
+    def departure_refusal(self) -> Problem | None:
+        """Return why the stack's members would not leave a joined cluster."""
+        return self.departure.refusal if self.departure else None
 
 
 def forecast_deletion(account: Account, stack: Stack) -> DeletionForecast:
@@ -69,19 +92,44 @@ def forecast_deletion(account: Account, stack: Stack) -> DeletionForecast:
     except CommandError as error:
         return DeletionForecast(obstacle=_explain_missing_report(stack, inventory, error))
     if not (health.state or health.has_quorum):  # The creation of the cluster has not finished.
-        return DeletionForecast(health)
-    evidence = DeletionEvidence(
-        assess_cluster(health), destroys_user_data=not stack.parameters.existing_endpoints
-    )
+        return DeletionForecast(assess_cluster(health))
+    has_joined = bool(stack.parameters.existing_endpoints)
+    if (
+        has_joined and not health.managed
+    ):  # Up to release 0.4, the report does not name the stack's own members.
+        instances = members.list_instances(account, stack)
+        health = replace(
+            health, managed=tuple(StoredMember(entry.member, entry.address, entry.id) for entry in instances)
+        )
+    evidence = DeletionEvidence(assess_cluster(health), destroys_user_data=not has_joined)
     if health.state == UNAVAILABLE:
         evidence = _add_instances_and_snapshots(account, stack, evidence)
     plan = plan_deletion(evidence)
+    departure = _forecast_departure(account, stack, evidence.assessment) if has_joined else None
+    forecast = DeletionForecast(evidence.assessment, departure=departure)
     if refusal := plan.refusal:
         has_own_advice = refusal.kind in {"login", "password"} or not refusal.command
-        return DeletionForecast(
-            health, str(refusal) if has_own_advice else f"{refusal.text}. Run {refusal.command}"
+        return replace(
+            forecast, obstacle=str(refusal) if has_own_advice else f"{refusal.text}. Run {refusal.command}"
         )
-    return DeletionForecast(health, bucket_description=_describe_saved_data(plan, evidence))
+    if departure:
+        text = "stays, and gets a snapshot before the members leave. That snapshot expires like the scheduled ones."
+        return replace(forecast, bucket_description=text) if departure.leaving else forecast
+    plan = plan if evidence.saves_without_quorum else replace(plan, source=None)
+    return replace(forecast, bucket_description=_describe_saved_data(plan, health), source=plan.source)
+
+
+def _forecast_departure(account: Account, stack: Stack, assessment: Assessment) -> DeparturePlan | None:
+    """Return the plan by which the stack's function leaves a joined cluster, or None if no other member is left."""
+    own_members = [member for member in assessment.members if member.is_own]
+    if not may_be_shared(assessment, own_members):
+        return None
+    return plan_departure(
+        assessment,
+        own_members,
+        has_corrupt_alarm=bool(assessment.report.select_problems("corrupt")),
+        leaves_beside_unhealthy=_read_release(account, stack) >= FIRST_RELEASE_THAT_LEAVES_BESIDE_UNHEALTHY,
+    )
 
 
 def _explain_missing_report(stack: Stack, inventory: Inventory, error: CommandError) -> str:
@@ -110,15 +158,33 @@ def _add_instances_and_snapshots(
         instances = members.list_instances(account, stack, managed=health.managed)
     except (BotoCoreError, ClientError) as error:
         return replace(evidence, ec2_problem=format_aws_error(error))
-    uris = []
-    with denials.skip_on_error("list the snapshots", CommandError):
-        uris = list_snapshot_candidates(*list_snapshots_and_last_recovery(account, stack))
+    release = _read_release(account, stack)
+    uris = _list_snapshot_candidates(account, stack, release)
     return replace(
         evidence,
         assessment=assess_cluster(health, instances),
         snapshots=tuple(RecoverySource("", uri, _estimate_revision(uri, uris)) for uri in uris),
-        saves_without_quorum=evidence.destroys_user_data and _saves_without_quorum(account, stack),
+        saves_without_quorum=evidence.destroys_user_data
+        and release >= FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM,
     )
+
+
+def _list_snapshot_candidates(account: Account, stack: Stack, release: tuple[int, ...]) -> list[str]:
+    """Return the snapshots that the stack's function would consider, as far as they are known to exist."""
+    if not (catalog := read_catalog(account, stack)):
+        return []
+    recovery = catalog.last_recovery or RecoveryRecord()
+    if recovery.snapshot_uri and not snapshots.is_in_bucket(account, stack, recovery.snapshot_uri):
+        # The function of release 0.12 looks for no other copy of this data. Earlier ones need no snapshot at all.
+        if (
+            not FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM
+            <= release
+            < FIRST_RELEASE_THAT_REPLACES_EXPIRED_ORIGIN
+        ):
+            recovery = replace_expired_origin(recovery, catalog.uris)
+        if recovery.snapshot_uri not in catalog.uris:
+            recovery = replace(recovery, snapshot_uri="")
+    return list_snapshot_candidates(catalog.uris, recovery)
 
 
 def _estimate_revision(uri: str, uris: Sequence[str]) -> int:
@@ -129,32 +195,30 @@ def _estimate_revision(uri: str, uris: Sequence[str]) -> int:
     return snapshot_names.extract_revision(uri) or max(map(snapshot_names.extract_revision, earlier))
 
 
-def _saves_without_quorum(account: Account, stack: Stack) -> bool:
-    """Return whether the stack's provider function is known to save data without a quorum."""
+def _read_release(account: Account, stack: Stack) -> tuple[int, ...]:
+    """Return the release of the stack's functions. An unknown one sorts first, so that nothing is expected of it."""
     with denials.skip_on_error("find the stack's release", ValueError):
         release = get_template_release(fetch_processed_template(account, stack.id)) or "0"
-        return tuple(map(int, release.split("."))) >= FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM
-    return False
+        return tuple(map(int, release.split(".")))
+    return ()
 
 
-def _describe_saved_data(plan: DeletionPlan, evidence: DeletionEvidence) -> str:
+def _describe_saved_data(plan: DeletionPlan, health: HealthReport) -> str:
     """Return what a deletion that is not refused saves, for ``DeletionForecast.bucket_description``."""
     if plan.takes_final_snapshot:
         text = (
             "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after"
             " that."
         )
-        return "\n".join(filter(None, (text, v2_keys.describe_snapshot_gap(evidence.assessment.report))))
+        return "\n".join(filter(None, (text, v2_keys.describe_snapshot_gap(health))))
     if not (source := plan.source):
-        return "stays, but gets no last snapshot, because the cluster has no quorum. No usable snapshot is known."
-    if source.member:
+        text = "stays, but gets no last snapshot"
+    elif source.member:
         text = f"stays, and gets the data of {source.member}, up to revision {source.revision}"
-    elif evidence.saves_without_quorum:
-        text = f"stays, and keeps its newest snapshot forever, which {describe_contents(source.uri)}"
     else:
-        text = f"stays, but gets no last snapshot. Its newest snapshot {describe_contents(source.uri)}"
+        text = f"stays, and keeps its newest snapshot forever, which {describe_contents(source.uri, time.time())}"
     advice = " If you need them, run etcd-resize status first." if plan.waits_for_quorum else ""
-    return f"{text}.\nThe cluster has no quorum, so any later writes are lost.{advice}"
+    return f"{text}.\nThe cluster has no quorum, so all writes that are not saved are lost.{advice}"
 
 
 def _must_have_health_function(stack: Stack) -> bool:

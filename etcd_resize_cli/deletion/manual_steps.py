@@ -1,26 +1,27 @@
-"""Tell the user how to save the members' data by hand. The steps need none of the stack's functions."""
+"""Tell the user how to prepare a deletion by hand. The steps need none of the stack's functions."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import TypeAlias
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.errors import FAILED_DELETION_PAGE, Refused
+from etcd_resize.errors import FAILED_DELETION_PAGE
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import build_client_url
-from etcd_resize.model.records import SNAPSHOTS_PREFIX, State
+from etcd_resize.model.records import SNAPSHOTS_PREFIX
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.sources import find_current_members
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import KMS_KEY_TYPE
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.cloud.stored_state import open_state_store
-from etcd_resize_cli.deletion.unsaved_data import list_remaining_instances, read_own_state
+from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
+from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS, build_removal_step
+from etcd_resize_cli.deletion.unsaved_data import list_remaining_instances, read_divergences, read_own_state
 from etcd_resize_cli.diagnosis.actions import AwsCommand, Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 
@@ -31,52 +32,84 @@ QUICK_HEALTH_CHECK_COMMAND = "etcdctl --dial-timeout=10s --command-timeout=10s e
 BOOT_SECONDS = 180.0
 _READ_REVISION_COMMAND = "etcdctl endpoint status -w fields | grep '^.Revision' | grep -o '[0-9]*$'"
 """The command that prints a member's revision, even without a quorum. It fails if the member does not answer."""
-STEPS_INTRODUCTION = (
-    "To save the data, stop the clients, and follow these steps on a host in the VPC that has etcdctl. If a command"
-    f" fails, and its step does not say otherwise, stop, and see {FAILED_DELETION_PAGE}. If you do not need the data,"
-    " take only the last step."
+_RULES_FOR_STEPS = (
+    "on a host in the VPC that has etcdctl. If authentication is enabled, first set ETCDCTL_USER=NAME:PASSWORD to an"
+    f" administrator. If a command fails, and its step does not say otherwise, stop, and see {FAILED_DELETION_PAGE}."
 )
 
+_Step: TypeAlias = tuple[str, list[str]]
+"""The text of a step, and its commands."""
 
-def describe_how_to_save_data(account: Account, stack: Stack, options: str) -> str:
-    """Return the numbered steps that save the members' data as a snapshot, and then delete the stack.
+
+def describe_how_to_save_data(
+    account: Account, stack: Stack, options: str, forecast: DeletionForecast
+) -> str:
+    """Return the numbered steps that save the members' data, leave a joined cluster, and delete the stack.
 
     ``options`` has the user's global options. Each command is on an indented line of its own.
     """
     force_command = format_actions([Subcommand(("delete", "--without-snapshot"))], options)
+    cost = f" {COST_OF_REMAINING_VOTERS}" if stack.parameters.existing_endpoints else ""
     with denials.skip_on_error("list the commands that save the data", CommandError):
-        if not (instances := list_remaining_instances(account, stack)):
-            return f"The stack has no instance left. To delete it, run {force_command}"
-        steps = [
-            *_list_steps_to_save_data(account, stack, instances, options),
-            ("Delete the stack. All writes that no snapshot has are lost:", [force_command]),
-        ]
-        lines = [STEPS_INTRODUCTION]
-        for number, (text, commands) in enumerate(steps, 1):
-            lines += [f"{number}. {text}", *(f"     {command}" for command in commands)]
-        return "\n".join(lines)
-    return f"Save the data as {FAILED_DELETION_PAGE} describes, and then run {force_command}"
+        instances = list_remaining_instances(account, stack)
+        state = read_own_state(account, stack) if instances or stack.parameters.existing_endpoints else None
+        removal = build_removal_step(stack, forecast, state, instances)
+        if not (instances or removal):
+            return f"The stack has no instance left.{cost} To delete the stack, run {force_command}"
+        # An instance that has left the cluster, or that a recovery has abandoned, has outdated data.
+        addresses = {managed.identity.address for managed in find_current_members(state)} if state else set()
+        voters = [instance for instance in instances if instance.address in addresses] or instances
+        bucket = _find_bucket(account, stack)
+        preparation = [*_list_steps_to_prepare(account, stack, voters, bucket, options)]
+        saving = [*_list_steps_to_save_data(account, stack, voters, bucket, options)]
+        deletion = f"Delete the stack.{cost} All writes that no snapshot has are lost:", [force_command]
+        introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"
+        if not removal:
+            introduction += " If you do not need the data, take only the last step."
+            return _format_steps(introduction, [*preparation, *saving, deletion])
+        introduction = f"To leave the cluster by hand, follow these steps {_RULES_FOR_STEPS}"
+        if optional := " and ".join(
+            f"step {number}" for number, _ in enumerate(saving, len(preparation) + 1)
+        ):
+            introduction += f" If you need no snapshot, skip {optional}, but no other."
+        return _format_steps(introduction, [*preparation, *saving, removal, deletion])
+    return f"Follow {FAILED_DELETION_PAGE} to save the data.{cost} Then run {force_command}"
 
 
-def _list_steps_to_save_data(
-    account: Account, stack: Stack, instances: Sequence[MemberInstance], options: str
-) -> Iterable[tuple[str, list[str]]]:
-    """Yield the text and the commands of each step that leads to a snapshot in S3."""
+def describe_how_to_leave(account: Account, stack: Stack, options: str, forecast: DeletionForecast) -> str:
+    """Return the steps for a stack whose members can safely leave, and whose function then accepts the deletion."""
+    steps = (
+        *_list_steps_to_prepare(account, stack, (), _find_bucket(account, stack), options),
+        build_removal_step(stack, forecast, None, ()),
+        ("Delete the stack:", [format_actions([Subcommand(("delete",))], options)]),
+    )
+    introduction = (
+        f"The stack's members can also leave safely now, if you follow all these steps {_RULES_FOR_STEPS}"
+    )
+    return _format_steps(introduction, filter(None, steps))
+
+
+def _format_steps(introduction: str, steps: Iterable[_Step]) -> str:
+    lines = [introduction]
+    for number, (text, commands) in enumerate(steps, 1):
+        lines += [f"{number}. {text}", *(f"     {command}" for command in commands)]
+    return "\n".join(lines)
+
+
+def _list_steps_to_prepare(
+    account: Account, stack: Stack, voters: Sequence[MemberInstance], bucket: str, options: str
+) -> Iterable[_Step]:
+    """Yield the steps after which etcdctl can reach these voters."""
 
     def format_aws_command(*words: str) -> str:
         return format_actions([AwsCommand(words)], options)
 
-    # An instance that has left the cluster, or that a recovery has abandoned, has outdated data.
-    state = read_own_state(account, stack)
-    addresses = {managed.identity.address for managed in find_current_members(state)} if state else set()
-    voters = [instance for instance in instances if instance.address in addresses] or instances
     if stopped := [instance.id for instance in voters if instance.is_stopped]:
         yield (
             "Start the stopped instances:",
             [format_aws_command("ec2", "start-instances", "--instance-ids", *stopped)],
         )
-    has_tls, bucket = stack.parameters.has_tls, _find_bucket(account, stack)
-    if has_tls and bucket:
+    if stack.parameters.has_tls and bucket:
         key, actions = _find_key_and_actions_to_enable_it(account, stack)
         yield (
             "Unless etcdctl already has a client certificate, download one:",
@@ -85,14 +118,20 @@ def _list_steps_to_save_data(
                 f'eval "$({format_actions([Subcommand(("connect",))], options)})"',
             ],
         )
-    elif has_tls:
+    elif stack.parameters.has_tls:
         yield (
             "Set up etcdctl with a client certificate that you have already, because the bucket is unavailable.",
             [],
         )
+
+
+def _list_steps_to_save_data(
+    account: Account, stack: Stack, voters: Sequence[MemberInstance], bucket: str, options: str
+) -> Iterable[_Step]:
+    """Yield the steps that lead to a snapshot in S3. A diverged member can be healthy as a cluster of its own."""
     folder = f"s3://{bucket or 'YOUR_BUCKET'}/{stack.cluster_name}/{SNAPSHOTS_PREFIX}"
-    commands = _SnapshotCommands(folder, options, has_tls, time.time())
-    divergences = _read_divergences(account, stack, state) if state and bucket else ()
+    commands = _SnapshotCommands(folder, options, stack.parameters.has_tls, time.time())
+    divergences = read_divergences(account, stack) or ()
     unsaved_ids = {entry.instance for entry in divergences if not entry.snapshot}
     if diverged := [voter for voter in voters if voter.id in unsaved_ids]:
         yield (
@@ -101,7 +140,9 @@ def _list_steps_to_save_data(
         )
     if intact := [voter for voter in voters if all(entry.instance != voter.id for entry in divergences)]:
         intact.sort(key=lambda voter: (voter.is_stopped, voter.member))
-        may_be_booting = stopped or any(voter.seconds_since_restart < BOOT_SECONDS for voter in voters)
+        may_be_booting = any(
+            voter.is_stopped or voter.seconds_since_restart < BOOT_SECONDS for voter in voters
+        )
         others = ", ".join(instance.address for instance in intact[1:])
         yield (
             "Save a snapshot of a healthy member, and upload it"
@@ -117,8 +158,6 @@ def _list_steps_to_save_data(
             ),
             commands.save_each_member(intact, snapshot_names.format_partial_name_prefix(commands.now)),
         )
-    if stack.parameters.existing_endpoints:
-        yield "If the cluster has other members, remove those of this stack with etcdctl member remove.", []
 
 
 @dataclass(frozen=True)
@@ -156,14 +195,6 @@ class _SnapshotCommands:
 
     def _format_s3_command(self, *words: str) -> str:
         return format_actions([AwsCommand(("s3", *words))], self.options)
-
-
-def _read_divergences(account: Account, stack: Stack, state: State) -> tuple[Divergence, ...]:
-    """Return the diverged members that the stack has recorded. Each can be healthy as a cluster of its own."""
-    with denials.skip_on_error("check for diverged members", CommandError, Refused):
-        history = open_state_store(account, stack).read_health_history(stack.state_prefix)
-        return history.get_divergences(state.cluster_id)
-    return ()
 
 
 def _find_bucket(account: Account, stack: Stack) -> str:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
 from rich.console import Console
 
 from etcd_resize.aws.queries import list_stack_resources
+from etcd_resize.errors import DELETE_COMMAND
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
-from etcd_resize.model.report import UNAVAILABLE, HealthReport
+from etcd_resize.model.report import UNAVAILABLE
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import find_threat_to_foreign_voters
-from etcd_resize.planning.health.assessment import assess_cluster
+from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
@@ -22,13 +24,21 @@ from etcd_resize_cli.cloud.retained_resources import build_retain_option
 from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
-from etcd_resize_cli.deletion import last_snapshot, leftover_records, manual_steps, saved_data, unsaved_data
+from etcd_resize_cli.deletion import (
+    last_snapshot,
+    leftover_records,
+    losses,
+    manual_steps,
+    saved_data,
+    unsaved_data,
+)
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deployment import failure_report, hcl, service_roles
-from etcd_resize_cli.diagnosis import members, summary
-from etcd_resize_cli.diagnosis.actions import AwsCommand, format_actions
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.actions import AwsCommand, Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair import cluster_repair, member_stacks
 
@@ -52,11 +62,17 @@ def delete_cluster(
     _require_no_termination_protection(stack, options)
     deletion = _Deletion(account, stack, console, options, force=force)
     forecast = deletion.check_before_confirmation()
-    console.print(_describe_deletion(stack, forecast, force=force))
+    console.print(_describe_deletion(account, stack, forecast, force=force))
+    denials.warn_about_skipped_steps()
     if needs_confirmation:
         confirm_with_stack_name(name, "delete it", "nothing was deleted")
-    deletion.check_after_confirmation(forecast)
-    deletion.delete_stack(forecast)
+    with report_if_interrupted("This command has not deleted anything."):
+        deletion.check_after_confirmation(forecast)
+    with report_if_interrupted(
+        _describe_unfinished_cleanup(options, force=force),
+        saved_data.describe_how_to_restore_later(stack, options),
+    ):
+        deletion.delete_stack(forecast)
     # With --stack, the advised command could select a role with a prefix instead.
     if global_options.stack is None and stack.options.get("RoleARN", "").endswith(f":role/{ROLE_NAME}"):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
@@ -64,11 +80,7 @@ def delete_cluster(
 
 
 class _Deletion:
-    """One run of the command, which terminates no instance with unsaved writes unless ``force`` is set.
-
-    The methods pass on the ``forecast``. It is None if the command continues an earlier deletion, whose
-    functions take no further snapshot.
-    """
+    """One run of the command, which terminates no instance with unsaved writes unless ``force`` is set."""
 
     def __init__(
         self, account: Account, stack: Stack, console: Console, options: str, *, force: bool
@@ -78,7 +90,7 @@ class _Deletion:
         self._status = stack.status
         """The stack's status after the latest attempt."""
 
-    def check_before_confirmation(self) -> DeletionForecast | None:
+    def check_before_confirmation(self) -> DeletionForecast:
         """Raise CommandError if the stack cannot be deleted safely, and otherwise return the forecast.
 
         An unsafe deletion would fail halfway, after CloudFormation has deleted the functions that a retry needs.
@@ -86,11 +98,11 @@ class _Deletion:
         if self._stack.status == StackStatus.DELETE_FAILED:
             return self._check_after_failed_deletion()
         if self._stack.status == StackStatus.DELETE_IN_PROGRESS:
-            return None
+            return DeletionForecast(is_followed=False)
         forecast = last_snapshot.forecast_deletion(self._account, self._stack)
-        _require_no_foreign_voters(self._stack, forecast.health)
+        _require_no_foreign_voters(self._stack, forecast.assessment)
         if not self._force:
-            self._require_no_snapshot_obstacle(forecast.obstacle)
+            self._require_no_refusal(forecast)
         elif forecast.health.has_quorum and not forecast.obstacle and not self._take_trial_snapshot():
             raise CommandError(
                 "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
@@ -98,62 +110,84 @@ class _Deletion:
             )
         return forecast
 
-    def _check_after_failed_deletion(self) -> DeletionForecast | None:
-        """Return the forecast if the failed deletion has left working functions, and otherwise None."""
-        account, stack = self._account, self._stack
+    def _check_after_failed_deletion(self) -> DeletionForecast:
+        """Return the forecast, which is followed only if the failed deletion has left functions that would succeed."""
+        account, stack, forecast = self._account, self._stack, DeletionForecast()
         remaining = last_snapshot.list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
         if {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not _has_stack_accepted_deletion(
             account, stack
         ):
             forecast = last_snapshot.forecast_deletion(account, stack)
-            _require_no_foreign_voters(stack, forecast.health)
+            _require_no_foreign_voters(stack, forecast.assessment)
+            if forecast.departure_refusal and not self._force:
+                self._require_no_refusal(forecast)
             if (forecast.health.has_quorum or forecast.health.state == UNAVAILABLE) and not forecast.obstacle:
                 return forecast
-        if self._force:
-            return None
-        self._require_saved_data()
-        if "Cluster" in remaining and "Provider" not in remaining:
-            self._refuse("nothing was deleted, because the functions that a retry needs are gone")
-        return None
+        if not self._force:
+            self._require_saved_data(forecast)
+            if "Cluster" in remaining and "Provider" not in remaining:
+                self._refuse(
+                    "nothing was deleted, because the functions that a retry needs are gone", forecast
+                )
+        return replace(forecast, is_followed=False)
 
-    def check_after_confirmation(self, forecast: DeletionForecast | None) -> None:
-        """Raise CommandError if a trial snapshot fails, or if an instance may have accepted writes in the meantime."""
+    def check_after_confirmation(self, forecast: DeletionForecast) -> None:
+        """Raise CommandError if a trial snapshot fails, or if the deletion has become unsafe in the meantime."""
         if self._force:
             return
-        if forecast and forecast.health.has_quorum:
-            self._require_no_snapshot_obstacle(self._take_trial_snapshot())
-        elif forecast and forecast.health.state == UNAVAILABLE:
-            self._require_no_snapshot_obstacle(
-                last_snapshot.forecast_deletion(self._account, self._stack).obstacle
-            )
-        elif forecast is None and self._stack.status == StackStatus.DELETE_FAILED:
-            self._require_saved_data()
+        if not forecast.is_followed:
+            if self._stack.status == StackStatus.DELETE_FAILED:
+                self._require_saved_data(forecast)
+            return
+        if forecast.departure or forecast.health.state == UNAVAILABLE:
+            forecast = last_snapshot.forecast_deletion(self._account, self._stack)
+            self._require_no_refusal(forecast)
+        # The functions take no snapshot of a cluster that the stack's members have left.
+        if forecast.health.has_quorum and (not forecast.departure or forecast.departure.leaving):
+            self._require_no_refusal(replace(forecast, obstacle=self._take_trial_snapshot()))
 
     def _take_trial_snapshot(self) -> str:
         """Take a trial snapshot. Return the error message, or an empty string on success."""
         with self._console.status("taking a trial snapshot before the deletion"):
             return last_snapshot.take_trial_snapshot(self._account, self._stack)
 
-    def _require_no_snapshot_obstacle(self, obstacle: str) -> None:
-        if obstacle:
+    def _require_no_refusal(self, forecast: DeletionForecast) -> None:
+        """Raise CommandError if the functions would refuse the deletion, and say what to do instead."""
+        refusal, is_safe = forecast.departure_refusal, bool(forecast.departure and forecast.departure.is_safe)
+        reason = (
+            "nothing was deleted, because the stack cannot leave the cluster:"
+            f" {refusal}. Then run {DELETE_COMMAND}"
+        )
+        if (
+            refusal and forecast.health.has_quorum and not is_safe
+        ):  # Any other way would harm a working cluster.
+            raise CommandError(reason)
+        if forecast.obstacle:
             self._refuse(
-                f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}"
+                f"nothing was deleted, because the functions cannot take a last snapshot: {forecast.obstacle}",
+                forecast,
             )
+        if refusal and is_safe:
+            steps = manual_steps.describe_how_to_leave(self._account, self._stack, self._options, forecast)
+            raise CommandError(f"{reason}.\n{steps}")
+        if refusal:
+            self._refuse(f"{reason}. Continue below only if that is impossible", forecast)
 
-    def _require_saved_data(self) -> None:
+    def _require_saved_data(self, forecast: DeletionForecast) -> None:
         if unsaved := unsaved_data.find_unsaved_instances(self._account, self._stack):
             self._refuse(
                 f"nothing was deleted, because {_describe_unsaved_writes(unsaved)}, and the stack can take no snapshot"
-                " after its failed deletion"
+                " after its failed deletion",
+                forecast,
             )
 
-    def _refuse(self, reason: str) -> NoReturn:
+    def _refuse(self, reason: str, forecast: DeletionForecast) -> NoReturn:
         """Raise CommandError with the reason, and with the steps that save the data and delete the stack."""
-        steps = manual_steps.describe_how_to_save_data(self._account, self._stack, self._options)
+        steps = manual_steps.describe_how_to_save_data(self._account, self._stack, self._options, forecast)
         raise CommandError(f"{reason}.\n{steps}")
 
-    def delete_stack(self, forecast: DeletionForecast | None) -> None:
+    def delete_stack(self, forecast: DeletionForecast) -> None:
         """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
         account, stack, console, force = self._account, self._stack, self._console, self._force
         if force:
@@ -203,18 +237,21 @@ class _Deletion:
         return is_complete or (had_records and self._try_delete_stack(role_option, mode))
 
     def _require_saved_data_after_attempt(
-        self, forecast: DeletionForecast | None, earlier_state: State | None
+        self, forecast: DeletionForecast, earlier_state: State | None
     ) -> None:
         """Raise CommandError unless the command may terminate the instances that a failed attempt has left."""
         account, stack = self._account, self._stack
         if not stack.was_created:
             return
         # The user has been warned that a cluster without a quorum can lose its last writes.
-        was_warned = forecast is not None and forecast.health.state == UNAVAILABLE
+        was_warned = forecast.is_followed and forecast.health.state == UNAVAILABLE
         if was_warned and _has_stack_accepted_deletion(account, stack):
             return
         if unsaved := unsaved_data.find_unsaved_instances(account, stack, earlier_state):
-            self._refuse(f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}")
+            # The attempt has proved the forecast wrong, so the steps must not rely on it.
+            self._refuse(
+                f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}", DeletionForecast()
+            )
 
 
 def _require_no_termination_protection(stack: Stack, options: str) -> None:
@@ -233,13 +270,25 @@ def _describe_unsaved_writes(instances: Sequence[MemberInstance]) -> str:
     return f"{', '.join(instance.label for instance in instances)} may hold writes that no snapshot has"
 
 
-def _describe_deletion(stack: Stack, forecast: DeletionForecast | None, *, force: bool) -> str:
+def _describe_unfinished_cleanup(options: str, *, force: bool) -> str:
+    """Return what the command leaves undone if it is interrupted while CloudFormation deletes the stack."""
+    command = format_actions(
+        [Subcommand(("delete", "--without-snapshot") if force else ("delete",))], options
+    )
+    protection = "The instances may have lost their termination protection. " if force else ""
+    return (
+        f"{protection}The instances and DNS records that CloudFormation may leave behind have not been deleted. While"
+        f" the stack exists, finish with {command}. If it is gone, check your hosted zone for the members' records."
+    )
+
+
+def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecast, *, force: bool) -> str:
     """Return the lines that say what the deletion will do, for the user to confirm."""
     if force:
         bucket_description = (
-            "is not deleted, but may get no last snapshot. All writes since its newest snapshot can be lost."
+            "is not deleted, but may get no last snapshot. All writes that no snapshot has can be lost."
         )
-    elif forecast is None:
+    elif not forecast.is_followed:
         bucket_description = (
             "stays. This command continues an earlier deletion, and takes no further snapshot."
         )
@@ -251,10 +300,11 @@ def _describe_deletion(stack: Stack, forecast: DeletionForecast | None, *, force
         if stack.was_created
         else f"This deletes what is left of {stack.name}, whose first deploy failed."
     ]
+    lines += losses.describe_losses(account, stack, forecast, force=force)
+    if stack.was_created and stack.parameters.has_tls and not forecast.departure:
+        lines.append(saved_data.NEW_AUTHORITY_WARNING)
     if stack.parameters.route_tables:
         lines.append("The last cluster in the VPC deletes the S3 endpoint that clusters share.")
-    if forecast and (remaining_voters := summary.list_foreign_voters(forecast.health)):
-        lines.append(f"The cluster keeps running on {', '.join(remaining_voters)}.")
     if stack.parameters.managed_by:
         lines.append(hcl.TERRAFORM_DELETE_WARNING)
     return "\n".join(lines)
@@ -279,9 +329,9 @@ def _has_stack_accepted_deletion(account: Account, stack: Stack) -> bool:
     return bool(state and state.deleting)
 
 
-def _require_no_foreign_voters(stack: Stack, health: HealthReport) -> None:
+def _require_no_foreign_voters(stack: Stack, assessment: Assessment) -> None:
     """Raise CommandError if members of other stacks would lose their quorum."""
-    threat = find_threat_to_foreign_voters(assess_cluster(health))
+    threat = find_threat_to_foreign_voters(assessment)
     if threat and not stack.parameters.existing_endpoints:
         raise CommandError(
             f"nothing was deleted, because {threat.text}: first {threat.remedy}, or run etcdctl member remove for each"

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from etcd_resize.aws import parse_tags
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.text import format_command
+from etcd_resize.model.records import SNAPSHOTS_PREFIX, RecoveryRecord
+from etcd_resize.planning.recovery.snapshot_lineage import (
+    Lineage,
+    backfill_recovery_record,
+    classify_snapshot,
+)
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery
 from etcd_resize_cli.cloud import denials, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.roles import BOUNDARY_PARAMETER, is_generated_boundary
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion import unsaved_data
 from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.formatting import format_age
 from etcd_resize_cli.repair import snapshot_copies
 
 PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
@@ -24,21 +32,56 @@ PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - 
     "SnapshotCopyBucket",
 }
 """The parameters of a deleted stack that do not apply to a new stack in the same VPC."""
+NEW_AUTHORITY_WARNING = "A new stack has a new certificate authority, so its clients need new certificates."
 
 
-def list_snapshots_and_last_recovery(account: Account, stack: Stack) -> tuple[list[str], RecoveryRecord]:
-    """Return the URIs of the snapshots, oldest first, and the recovery that has made the earlier ones obsolete.
+@dataclass(frozen=True)
+class SnapshotCatalog:
+    """The snapshots in a stack's bucket, and the recovery that has made the earlier ones obsolete."""
 
-    The recovery names the snapshot from which it has started only if the bucket still has that, or a permanent copy.
-    """
-    uris, state = [*snapshots.list_snapshots(account, stack)], unsaved_data.read_own_state(account, stack)
-    if not state:
-        return uris, RecoveryRecord()
-    recovery = get_last_effective_recovery(state)
-    origin = next(
-        (uri for uri in reversed(uris) if snapshot_names.is_same_or_copy(uri, recovery.snapshot_uri)), ""
-    )
-    return uris, replace(recovery, snapshot_uri=origin)
+    uris: tuple[str, ...]
+    """The URIs of the snapshots, oldest first."""
+    last_recovery: RecoveryRecord | None
+    """The record of the last recovery, or None if the stored state cannot be read."""
+
+    def classify(self, uri: str) -> Lineage:
+        """Return how a snapshot relates to the cluster. Without the stored state, none is known to be obsolete."""
+        return classify_snapshot(uri, self.last_recovery or RecoveryRecord())
+
+    @property
+    def valid(self) -> list[str]:
+        """Return the snapshots that have data of the current cluster, oldest first."""
+        return [uri for uri in self.uris if self.classify(uri) in {Lineage.CURRENT, Lineage.ORIGIN}]
+
+    @property
+    def newest(self) -> str:
+        """Return the newest valid snapshot, or else the newest of all, or an empty string if there is none."""
+        return snapshot_names.choose_newest(self.valid or self.uris) if self.uris else ""
+
+
+def read_catalog(account: Account, stack: Stack) -> SnapshotCatalog | None:
+    """List the stack's snapshots, and read its last recovery. Return None if the bucket cannot be listed."""
+    with denials.skip_on_error("list the snapshots", CommandError):
+        uris, state = (
+            (*snapshots.list_snapshots(account, stack),),
+            unsaved_data.read_own_state(account, stack),
+        )
+        recovery = (
+            backfill_recovery_record(get_last_effective_recovery(state), uris, time.time()) if state else None
+        )
+        return SnapshotCatalog(uris, recovery)
+    return None
+
+
+def describe_newest_snapshot(catalog: SnapshotCatalog | None, stack: Stack, now: float) -> Iterator[str]:
+    """Yield the lines that say how old the newest snapshot is, what it has, and when it expires."""
+    if catalog is None:
+        yield "Warning: the bucket cannot be listed, so it is unknown whether the cluster has any snapshot."
+    elif newest := catalog.newest:
+        yield f"The newest snapshot {describe_contents(newest, now, catalog.valid)}.{_describe_expiry(newest, stack)}"
+        yield from _list_caveats(catalog, stack)
+    else:
+        yield "Warning: the bucket has no snapshot of the cluster, so none of its data can be restored from there."
 
 
 def print_restore_command(account: Account, stack: Stack, options: str) -> None:
@@ -46,34 +89,51 @@ def print_restore_command(account: Account, stack: Stack, options: str) -> None:
 
     After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
     """
-    with denials.skip_on_error("find the newest snapshot", CommandError):
-        uris, recovery = list_snapshots_and_last_recovery(account, stack)
-        if not uris:
-            print("The bucket has no snapshot of the cluster.")
-            return
-        current = [
-            uri
-            for uri in uris
-            if uri == recovery.snapshot_uri or snapshot_names.extract_time(uri) > recovery.started_at
-        ]
-        newest = snapshot_names.choose_newest(current or uris)
-        print(f"The newest snapshot {describe_contents(newest, current)}.{_describe_expiry(newest, stack)}")
-        for caveat in _list_caveats(newest, current, stack):
-            print(caveat)
-        if stack.parameters.has_tls:
-            print("A new stack has a new certificate authority, so its clients need new certificates.")
-        parameters = release_template.list_non_default_parameters(
-            stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
-        )
-        arguments = format_command(newest, *parameters, *_list_restore_options(stack))
-        command = " ".join(filter(None, ("etcd-resize", options, "restore", arguments)))
-        print(f"This creates the cluster again from its newest snapshot:\n{command}")
+    if not (catalog := read_catalog(account, stack)):
+        return
+    if not catalog.newest:
+        print("The bucket has no snapshot of the cluster.")
+        return
+    print(*describe_newest_snapshot(catalog, stack, time.time()), sep="\n")
+    if stack.parameters.has_tls:
+        print(NEW_AUTHORITY_WARNING)
+    command = _format_restore_command(stack, catalog.newest, options)
+    print(f"This creates the cluster again from its newest snapshot:\n{command}")
 
 
-def _list_caveats(chosen: str, current: Sequence[str], stack: Stack) -> Iterator[str]:
-    """Yield the reasons why the user may want another snapshot. ``current`` has those since the last recovery."""
+def describe_how_to_restore_later(stack: Stack, options: str) -> str:
+    """Return what an interrupted command says instead of the restore command. The parameters go with the stack."""
+    if not (stack.was_created and (bucket := stack.outputs.get("SnapshotsBucket"))):
+        return ""
+    return (
+        "The newest snapshot has not been looked up. To create the cluster again, choose one in"
+        f" s3://{bucket}/{stack.cluster_name}/{SNAPSHOTS_PREFIX}, and put its URI into this command:\n"
+        + _format_restore_command(stack, "SNAPSHOT", options)
+    )
+
+
+def _format_restore_command(stack: Stack, uri: str, options: str) -> str:
+    """Return the command that creates a stack like this one from a snapshot.
+
+    The service role's own boundary is left out. It is deleted with the role, and ``restore`` adds it while it exists.
+    """
+    omitted = {*PARAMETERS_OMITTED_FROM_RESTORE}
+    if is_generated_boundary(stack.parameters.permissions_boundary, stack.parameters.role_prefix):
+        omitted.add(BOUNDARY_PARAMETER)
+    parameters = release_template.list_non_default_parameters(stack.parameters, omitted)
+    return format_actions([Subcommand(("restore", uri, *parameters, *_list_restore_options(stack)))], options)
+
+
+def _list_caveats(catalog: SnapshotCatalog, stack: Stack) -> Iterator[str]:
+    """Yield the reasons why the user may want another snapshot than the newest."""
+    chosen, current, recovery = catalog.newest, catalog.valid, catalog.last_recovery
+    if snapshot_names.is_split_snapshot(chosen):
+        yield "It has the data of a diverged member. The bucket has no snapshot of the cluster itself."
+    elif catalog.classify(chosen) == Lineage.OBSOLETE:
+        yield "It is obsolete, and may have data that the cluster had discarded in a later restore or repair."
+    elif recovery is None or (recovery.number and not current):
+        yield "It is unknown whether a restore or a repair has made it obsolete."
     if not current:
-        yield "It may have data that the cluster had discarded, in a restore or a repair."
         return
     latest = max(current, key=snapshot_names.extract_revision)
     if snapshot_names.extract_revision(latest) > snapshot_names.extract_revision(chosen) > 0:
@@ -83,21 +143,22 @@ def _list_caveats(chosen: str, current: Sequence[str], stack: Stack) -> Iterator
         yield f"If etcd had named its member corrupt, use another file instead: {', '.join(others)}"
 
 
-def describe_contents(uri: str, others: Sequence[str] = ()) -> str:
-    """Say up to when a snapshot has all writes. The text completes a sentence whose subject is the snapshot.
+def describe_contents(uri: str, now: float, others: Sequence[str] = ()) -> str:
+    """Say how old a snapshot is, and up to when it has all writes. The subject of the sentence is left to the caller.
 
-    A partial snapshot takes its time from the newest complete one among ``others`` whose revision is not higher.
+    A partial snapshot has all writes of the newest complete one among ``others`` whose revision is not higher.
     """
+    taken_at = snapshot_names.extract_time(uri)
+    age = f"is {format_age(max(now - taken_at, 0))} old" if taken_at else "has data of an unknown age"
     if not snapshot_names.is_partial(uri):
-        taken_at = snapshot_names.extract_time(uri)
-        return f"has all writes up to {_format_time(taken_at)}" if taken_at else "has data of an unknown age"
+        return f"{age}, and has all writes up to {_format_time(taken_at)}" if taken_at else age
     revision, names = (
         snapshot_names.extract_revision(uri),
         filter(None, map(snapshot_names.parse_name, others)),
     )
     complete_until = max((name.time.timestamp() for name in names if name.revision <= revision), default=0.0)
     known_part = f", including all up to {_format_time(complete_until)}" if complete_until else ""
-    return f"may lack the last writes. It has those up to revision {revision}{known_part}"
+    return f"{age}, and may lack the last writes. It has those up to revision {revision}{known_part}"
 
 
 def _describe_expiry(uri: str, stack: Stack) -> str:

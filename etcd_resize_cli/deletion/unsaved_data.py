@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from etcd_resize.aws import find_instances, parse_tags
+from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
 from etcd_resize_cli.cloud import denials, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stored_state import open_state_store
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
@@ -25,6 +28,15 @@ def read_own_state(account: Account, stack: Stack) -> State | None:
     """Return the stored state, or None if it cannot be read, or if an earlier stack of this name has written it."""
     state = replacement.try_read_state(account, stack)
     return state if state and state.stack_id == stack.id else None
+
+
+def read_divergences(account: Account, stack: Stack) -> tuple[Divergence, ...] | None:
+    """Return the diverged members that the health function has recorded, or None if the record cannot be read."""
+    if state := read_own_state(account, stack):
+        with denials.skip_on_error("check for diverged members", CommandError, Refused):
+            history = open_state_store(account, stack).read_health_history(stack.state_prefix)
+            return history.get_divergences(state.cluster_id)
+    return None
 
 
 def list_remaining_instances(account: Account, stack: Stack) -> list[MemberInstance]:

@@ -18,7 +18,6 @@ from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.model.text import format_name
 from etcd_resize.planning.health.assessment import (
     Quorum,
-    assess_cluster,
 )
 from etcd_resize_cli import formatting
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
@@ -198,11 +197,6 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
 def describe_defragmentation_risk(report: HealthReport) -> str:
     """Return a warning if the etcd version of a member makes a defragmentation risky, or else an empty string."""
     return releases.describe_defragmentation_risk(member.version for member in report.members)
-
-
-def list_foreign_voters(report: HealthReport) -> list[str]:
-    """Return the names of the healthy voters that this stack did not add."""
-    return [voter.name for voter in assess_cluster(report).voters if voter.is_serving and not voter.is_own]
 
 
 def describe_resize(before: int, after: int) -> str:

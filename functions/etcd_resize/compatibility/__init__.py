@@ -6,7 +6,7 @@ supported:
     takeover           0.2 and earlier: migrate the stored records of the cluster
     dns_records        0.4 and earlier: leave the DNS records of existing members with CloudFormation
     base_user_data     0.4 and earlier: keep a ``BaseUserData`` that later releases would refuse
-    recovery_record    0.5 and 0.6: complete the record of the last recovery, and derive its phase
+    recovery_record    0.5 and 0.6: derive the phase of the last recovery
 
 This file must import nothing, because the function ``NetworkProvider`` loads it without the Lambda layer. The
 command has its own package, ``etcd_resize_cli.compatibility``.
@@ -41,6 +41,7 @@ Release 0.5 and earlier:
 - ``cloudformation.request`` does not store ``RestoreLeases`` while it has its default value.
 - ``etcd.proxy_operations`` omits the argument ``drain``, and ``handlers.etcd_proxy`` also returns each error as text.
 - ``engine.executor`` does not drain old instances, and ``recovery.preparation`` does not ask them for their data.
+- ``planning.recovery.snapshot_lineage`` estimates when the last recovery has started.
 - ``maintenance.report`` also lists the problems as sentences, and ``model.plan`` keeps the format of the logged plan,
   because the old command parses both.
 

@@ -1,4 +1,4 @@
-"""Complete the record of a recovery that release 0.5 or 0.6 has stored. This module does no I/O.
+"""Derive the phase of a recovery that release 0.5 or 0.6 has stored. This module does no I/O.
 
 Release 0.6 ignores the phase and reads older fields, so later releases write those, too. If release 0.6 wrote the
 record last, the phase is derived from them.
@@ -6,41 +6,16 @@ record last, the phase is derived from them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
     JOINING,
     REPLACING,
     STOPPING,
     RecoveryCheckpoint,
-    RecoveryRecord,
     State,
 )
-
-
-def backfill_recovery_record(
-    last_recovery: RecoveryRecord, uris: Iterable[str], now: float
-) -> RecoveryRecord:
-    """Fill in the start time and the snapshot URI, which etcd-resize 0.5 did not store in a recovery record.
-
-    The time is an estimate. The recovery ended before its last heartbeat, and before the first snapshot that
-    contains its revisions. A record that is already complete is returned unchanged.
-    """
-    if last_recovery.started_at or not last_recovery.number:
-        return last_recovery
-    names = filter(None, map(snapshot_names.parse_name, uris))
-    later_snapshot_times = [
-        name.time.timestamp() - 1 for name in names if name.revision >= last_recovery.revision
-    ]
-    snapshot_uri = last_recovery.snapshot.uri if last_recovery.snapshot else ""
-    return replace(
-        last_recovery,
-        started_at=min([last_recovery.last_heartbeat or now, *later_snapshot_times]),
-        snapshot_uri=snapshot_uri,
-    )
 
 
 def backfill_recovery_phase(state: State) -> State:

@@ -21,6 +21,7 @@ from etcd_resize.planning.recovery.plans import (
     rank_recovery_sources,
     select_candidate_snapshots,
 )
+from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.rules import find_quota_error
 from etcd_resize.planning.users import find_restored_cluster_login_error
@@ -147,7 +148,10 @@ class RestoreSources:
 
         Raises Refused if the only sources are snapshots that cannot be restored.
         """
-        last_recovery = self._replace_expired_copy(last_recovery, uris)
+        # A repair does not start from the copies that a failed deletion has made, which have other names.
+        file_name = last_recovery.snapshot_uri.rpartition("/")[2]
+        originals = [uri for uri in uris if uri.rpartition("/")[2] == file_name and parse_snapshot_time(uri)]
+        last_recovery = replace_origin_if_unreadable(self.services, last_recovery, originals)
         snapshots = [
             describe_snapshot_as_source(self.services, uri)
             for uri in select_candidate_snapshots(uris, last_recovery)
@@ -183,18 +187,6 @@ class RestoreSources:
             )
         return [], None, None
 
-    def _replace_expired_copy(self, recovery: RecoveryRecord, uris: Iterable[str]) -> RecoveryRecord:
-        """Return the record with the original of its snapshot, if that snapshot is a copy that can no longer be read.
-
-        A recovery usually starts from a copy in ``restore/``, which expires after a day. The copy keeps the file name.
-        That name identifies the original only if it has a time and a revision.
-        """
-        copy = recovery.snapshot_uri
-        original = next((uri for uri in uris if uri.rpartition("/")[2] == copy.rpartition("/")[2]), "")
-        if parse_snapshot_time(original) and describe_snapshot_as_source(self.services, copy).problem:
-            return replace(recovery, snapshot_uri=original)
-        return recovery
-
     def read_newest_snapshot_members(self) -> tuple[str, ...]:
         """Return the etcd members that the newest snapshot lists, each as ``name@host``.
 
@@ -214,6 +206,19 @@ class RestoreSources:
         if password_hash and bcrypt.checkpw(password[:BCRYPT_MAX_BYTES], password_hash):
             return None
         return Refused(f"its user {self.settings.user} has another password", remedy)
+
+
+def replace_origin_if_unreadable(
+    services: Services, last_recovery: RecoveryRecord, uris: Iterable[str]
+) -> RecoveryRecord:
+    """Return the record with one of ``uris`` that has the same data, if its own snapshot can no longer be read."""
+    replaced = replace_expired_origin(last_recovery, uris)
+    if (
+        replaced != last_recovery
+        and describe_snapshot_as_source(services, last_recovery.snapshot_uri).problem
+    ):
+        return replaced
+    return last_recovery
 
 
 def describe_snapshot_as_source(services: Services, uri: str) -> RecoverySource:

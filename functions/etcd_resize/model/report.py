@@ -139,6 +139,8 @@ class MemberFigures:
     client_load: ClientLoad | None = None
     deleted_files: tuple[str, ...] = ()
     """The files that were deleted under a responding etcd, which still has their data until it stops."""
+    database_revision: int | None = None
+    """The revision in the database file of an etcd that does not run."""
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@
 - ``health``: judge the health of the cluster and its members.
 - ``safety``: decide whether a member may be stopped, removed, promoted or given the leadership.
 - ``deletion``: decide what a deletion saves, and whether it may terminate the members.
+- ``departure``: decide whether a deleted stack can leave the cluster that it has joined.
 - ``recovery``: plan repairs and restores.
 - ``clients``: decide which client certificates to issue and revoke.
 - ``check_memory``: size the memory of the snapshot check.

@@ -15,6 +15,7 @@ from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Condition, Quorum, join_names
 from etcd_resize.planning.recovery.plans import rank_recovery_sources, select_candidate_snapshots
+from etcd_resize.planning.recovery.snapshot_lineage import Lineage, classify_snapshot
 
 UNFINISHED_RECOVERY = Problem(
     "refused",
@@ -113,7 +114,7 @@ def list_snapshot_candidates(uris: Sequence[str], last_recovery: RecoveryRecord)
         for uri in reversed(uris)
         if snapshot_names.is_permanent(uri)
         and not snapshot_names.parse_name(uri)
-        and snapshot_names.extract_time(uri) > last_recovery.started_at
+        and classify_snapshot(uri, last_recovery) == Lineage.CURRENT
     ]
     return [*saved_earlier, *select_candidate_snapshots(uris, last_recovery)]
 
@@ -127,7 +128,7 @@ def _list_own_survivors(assessment: Assessment) -> list[AssessedMember]:
     ]
 
 
-def _list_comparable_members(assessment: Assessment) -> list[AssessedMember]:
+def list_comparable_members(assessment: Assessment) -> list[AssessedMember]:
     """Return the members whose revisions belong to the history of the current cluster."""
     return [member for member in assessment.members if not (member.divergence or member.is_abandoned)]
 
@@ -140,7 +141,7 @@ def _choose_newest_source(evidence: DeletionEvidence) -> RecoverySource | None:
     corrupt_ids = evidence.assessment.report.list_affected_members("corrupt")
     members = [
         RecoverySource(member.name, member.reported.endpoint, member.reported.revision or 0)
-        for member in _list_comparable_members(evidence.assessment)
+        for member in list_comparable_members(evidence.assessment)
         if evidence.saves_without_quorum and member.reported.has_answered and member.id not in corrupt_ids
     ]
     tried_uris = {source.uri for source in (*evidence.failures, *evidence.saved)}
@@ -168,7 +169,7 @@ def _find_stopped_instance_problems(assessment: Assessment) -> Iterator[Problem]
         yield Problem(
             "stopped",
             "stopped instances may have the newest data",
-            f"start {', '.join(instance.id for instance in stopped)}",
+            f"if you need that data, start {', '.join(instance.id for instance in stopped)}",
             format_command("etcd-resize", "restart", *(instance.member for instance in stopped)),
         )
 
@@ -193,9 +194,7 @@ def _find_unsaved_data_problems(
         yield Problem("quorum", text, _RESTORE_QUORUM_REMEDY, _STATUS_COMMAND)
     if saved:
         unsaved = [
-            member
-            for member in _list_comparable_members(assessment)
-            if _may_be_newer(member, saved, evidence)
+            member for member in list_comparable_members(assessment) if _may_be_newer(member, saved, evidence)
         ]
         risk = "may have newer data than any snapshot"
     else:

@@ -18,6 +18,7 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
 )
 from etcd_resize.model.membership import (
+    CORRUPT_ALARM,
     NOSPACE_ALARM,
     ClusterView,
     DesiredMember,
@@ -44,6 +45,8 @@ from etcd_resize.model.plan import (
     WithdrawAddresses,
 )
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.departure import plan_departure
+from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.causes import (
     CHECK_OPTIONS_REMEDY,
     explain_failed_start,
@@ -62,6 +65,7 @@ from etcd_resize.planning.rules import (
     wait_if_no_quorum,
     wait_if_removal_unsafe,
     wait_if_unhealthy,
+    wait_until_safe,
 )
 
 DEAD_MEMBER_SECONDS = 10.0
@@ -654,11 +658,12 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
 
 
 def _wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
-    """Return a ``Wait`` step if a member that remains in the cluster is unhealthy, except during a rollback.
+    """Return a ``Wait`` step if a member that remains in the cluster is unhealthy.
 
-    A rollback does not wait, because an unhealthy member may be the cause of the rollback.
+    A rollback does not wait, because an unhealthy member may be the cause of the rollback. Neither does a stack that
+    leaves a joined cluster, because it cannot repair the members that remain.
     """
-    return None if target.rollback else wait_if_unhealthy(staying, target.addresses)
+    return None if target.rollback or not target.members else wait_if_unhealthy(staying, target.addresses)
 
 
 def _plan_dns_change(
@@ -706,12 +711,7 @@ def _plan_voter_removals(
                 "delete the stack instead",
             ),
         )
-    if (
-        blocked := wait_if_no_quorum(view)
-        or refuse_if_corrupt(view)
-        or _wait_if_staying_member_unhealthy(target, staying)
-        or wait_if_removal_unsafe(view, *departing)
-    ):
+    if blocked := _find_removal_blocker(target, view, departing, staying):
         return (blocked,)
     steps: list[Step] = []
     if not progress.snapshot_taken:
@@ -726,6 +726,22 @@ def _plan_voter_removals(
     if view.leader and view.leader in departing:
         steps.append(plan_leadership_transfer(view, view.leader, departing))
     return (*steps, *map(RemoveMember, departing))
+
+
+def _find_removal_blocker(
+    target: DesiredState, view: ClusterView, departing: Sequence[Member], staying: Sequence[Member]
+) -> Wait | Refuse | None:
+    """Return the step that holds the removals back. A stack without desired members is leaving a joined cluster."""
+    if target.members:
+        return (
+            wait_if_no_quorum(view)
+            or refuse_if_corrupt(view)
+            or _wait_if_staying_member_unhealthy(target, staying)
+            or wait_if_removal_unsafe(view, *departing)
+        )
+    assessment, is_corrupt = assess_view(view), bool(view.find_alarms(CORRUPT_ALARM))
+    refusal = plan_departure(assessment, assessment.select(*departing), has_corrupt_alarm=is_corrupt).refusal
+    return wait_until_safe(refusal.text, refusal.remedy) if refusal else None
 
 
 def _plan_unprotect_removed_instances(

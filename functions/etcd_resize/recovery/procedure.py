@@ -23,7 +23,7 @@ from typing import Any
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
 from etcd_resize.cloudformation.response import build_cluster_attributes
-from etcd_resize.compatibility.recovery_record import backfill_recovery_phase, backfill_recovery_record
+from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Services
@@ -50,6 +50,7 @@ from etcd_resize.planning.recovery import phases, staging
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
+from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import (
     indicates_damaged_data,
     indicates_host_problem,

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
-from etcd_resize.compatibility.recovery_record import backfill_recovery_record
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
 from etcd_resize.model.instance_status import InstanceStatus
@@ -19,6 +18,7 @@ from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.phases import PreparedData
 from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import (
     check_unknown_data_is_given_up,
     describe_unreadable_database,

@@ -9,10 +9,9 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.compatibility.recovery_record import backfill_recovery_record
 from etcd_resize.engine.deletion import DeletionBlocked, protect_instances
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.restore_sources import describe_snapshot_as_source
+from etcd_resize.engine.restore_sources import describe_snapshot_as_source, replace_origin_if_unreadable
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.errors import Problem, Refused, Retryable
 from etcd_resize.maintenance.observation import add_comparison_and_history, observe_members
@@ -29,6 +28,7 @@ from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import DeletionEvidence, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
+from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_current_cluster
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 
@@ -157,6 +157,7 @@ class LastSnapshotSaver:
         recovery = backfill_recovery_record(
             get_last_effective_recovery(self._state), uris, self._services.clock.time()
         )
+        recovery = replace_origin_if_unreadable(self._services, recovery, uris)
         return tuple(
             describe_snapshot_as_source(self._services, uri)
             for uri in list_snapshot_candidates(uris, recovery)

@@ -130,6 +130,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
         last_snapshot, "fetch_health_report", lambda *_: parse_report({"state": "healthy", "members": []})
     )
     monkeypatch.setattr(unsaved_data, "read_own_state", lambda *_: None)
+    monkeypatch.setattr(unsaved_data, "list_remaining_instances", lambda *_: [])
     monkeypatch.setattr(saved_data.snapshots, "list_snapshots", lambda *_: snapshots)
     monkeypatch.setattr(procedure.service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
     watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
@@ -654,3 +655,30 @@ def test_deletion_does_not_pass_a_doubtful_snapshot_off_as_the_newest(
     )
     account.run_delete()
     assert statement in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("policy", "is_kept"), [("etcd-resize-functions", False), ("company", True)])
+def test_restore_command_names_no_boundary_that_is_deleted_with_the_service_role(
+    policy: str, capsys: pytest.CaptureFixture[str], *, is_kept: bool
+) -> None:
+    account = DeletableAccount(instances={}, snapshots=[HOURLY])
+    account.parameters["PermissionsBoundary"] = f"arn:aws:iam::123456789012:policy/{policy}"
+    account.run_delete()
+    assert ("PermissionsBoundary=" in capsys.readouterr().out.splitlines()[-1]) == is_kept
+
+
+def test_interrupted_deletion_has_warned_and_names_what_is_left_undone(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    account = DeletableAccount(report=SILENT_REPORT, snapshots=[HOURLY])
+    account.parameters |= {"SnapshotRetentionDays": "14", "ClusterSize": "5"}
+    account.handle_delete = Mock(side_effect=KeyboardInterrupt)
+    with pytest.raises(KeyboardInterrupt) as interruption:
+        account.run_delete("--without-snapshot", "--yes")
+    assert re.search(r"(?s)It expires on 2027-01-03.*clients need new certificates", capsys.readouterr().out)
+    cleanup, restore = interruption.value.__notes__
+    assert re.search(r"termination protection.*DNS records.*etcd-resize delete --without-snapshot", cleanup)
+    assert re.search(r"s3://bucket/etcd/snapshots/.*\netcd-resize restore SNAPSHOT ClusterSize=5$", restore)
+    account.status, account.handle_delete = "DELETE_IN_PROGRESS", lambda: None
+    account.run_delete("--without-snapshot")
+    assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])

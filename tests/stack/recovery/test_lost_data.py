@@ -80,7 +80,7 @@ def assert_stopped_cluster_is_not_deleted(world: World, desk: DocShell) -> None:
     )
     assert world.try_delete() == "DELETE_FAILED"
     assert (
-        f"cannot take the last snapshot: stopped instances may have the newest data: start {instance}"
+        f"stopped instances may have the newest data: if you need that data, start {instance}"
         in world.failure_reason
     )
     ec2.start_instances(InstanceIds=[instance])

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import redirect_stdout
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from io import StringIO
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.errors import Missing
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.model.health_history import HealthHistory
@@ -24,11 +29,14 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deletion import last_snapshot, manual_steps, procedure
+from etcd_resize_cli.compatibility.role_revision import get_template_release
+from etcd_resize_cli.deletion import last_snapshot, procedure, unsaved_data
 from etcd_resize_cli.deployment import failure_report, replacement, service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import member_stacks
 from etcd_resize_cli.subcommands import delete as delete_command
+from tests.support.checkout.templates import TEMPLATE
+from tests.support.fakes.stack import FakeStack
 
 STACK_ID, MEMBER_STACK_ID = "arn:stack/etcd/1", "arn:stack/etcd-Member1-ABCDEF/1"
 NAMES = MemberNames("Z1", "etcd.internal", "etcd-1", "blue", "10.0.0.1")
@@ -115,6 +123,8 @@ class DeletableAccount:
     instances: dict[str, FakeEc2Instance] = field(default_factory=lambda: {"i-1": FakeEc2Instance()})
     snapshots: list[str] | None = field(default_factory=list)
     """The names of the snapshots, or None if the bucket is deleted."""
+    other_keys: list[str] = field(default_factory=list)
+    """The keys of the bucket's objects outside the folder of the snapshots."""
     records: list[DnsRecord] = field(default_factory=list)
     handle_delete: Callable[[], object] = lambda: None
     """What the provider function does in the next deletion. By default, it refuses."""
@@ -128,6 +138,35 @@ class DeletableAccount:
     """The functions that the template defines."""
     history: HealthHistory = field(default_factory=HealthHistory)
     now: float = 1_800_000_000.0
+
+    @classmethod
+    def observe(cls, world: FakeStack) -> DeletableAccount:
+        """Return an account that shows the command the real health report and the records of a simulated stack."""
+        state = world.stack().state
+        return cls(
+            parameters={"AutomaticReplacement": "", "Tls": "off", **world.settings},
+            state=replace(state, stack_id=STACK_ID),
+            report=serialize_report(check_cluster_health(world.stack(), None, read_only=True)),
+            instances={
+                managed.instance: FakeEc2Instance(
+                    managed.identity.address,
+                    managed.name,
+                    state=world.instances.get_state_and_scheduled_stop(managed.instance).state,
+                )
+                for managed in state.members
+            },
+            snapshots=[uri.rpartition("/")[2] for uri in world.bucket.snapshots],
+            other_keys=[
+                uri.removeprefix("s3://bucket/") for uri in world.bucket.restorations if "/restore/" in uri
+            ],
+            release=get_template_release(TEMPLATE),
+        )
+
+    def read_prompt(self, *options: str) -> str:
+        """Return what the command prints before it asks for confirmation. Raise CommandError if it refuses."""
+        with redirect_stdout(StringIO()) as output, pytest.raises(EOFError):
+            self.run_delete(*options, confirm=Mock(side_effect=EOFError))
+        return output.getvalue()
 
     def accept_deletion(self, *, takes_snapshot: bool = True) -> None:
         """Do what the provider function does when it agrees to a deletion."""
@@ -179,7 +218,7 @@ class DeletableAccount:
             patch.setattr(member_stacks, "StackWatcher", lambda *_: nested_watcher)
             patch.setattr(member_stacks, "get_stack", lambda *_: None)
             store = SimpleNamespace(read_health_history=lambda _: self.history)
-            patch.setattr(manual_steps, "open_state_store", lambda *_: store)
+            patch.setattr(unsaved_data, "open_state_store", lambda *_: store)
             patch.setattr(replacement, "read_state", read_state)
             patch.setattr(resource_inventory, "take_inventory", lambda *_: inventory)
             patch.setattr(last_snapshot, "fetch_health_report", fetch_health_report)
@@ -300,10 +339,11 @@ class DeletableAccount:
         if self.snapshots is None:
             raise ClientError({"Error": {"Code": "NoSuchBucket"}}, "HeadBucket")
 
-    def list_objects_v2(self, **_: object) -> dict[str, Any]:
+    def list_objects_v2(self, **request: str) -> dict[str, Any]:
         self.head_bucket()
         entry = {"LastModified": datetime.fromtimestamp(self.now, UTC), "Size": 1}
-        return {"Contents": [entry | {"Key": f"etcd/snapshots/{name}"} for name in self.snapshots or ()]}
+        keys = [*(f"etcd/snapshots/{name}" for name in self.snapshots or ()), *self.other_keys]
+        return {"Contents": [entry | {"Key": key} for key in keys if key.startswith(request["Prefix"])]}
 
     def list_resource_record_sets(self, **_: object) -> dict[str, Any]:
         return {"ResourceRecordSets": [*self.records]}

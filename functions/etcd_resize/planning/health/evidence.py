@@ -272,5 +272,6 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         cpu=status.cpu,
         client_load=member.client_load,
         deleted_files=member.deleted_files,
+        database_revision=status.revision or status.database_revision,
         dropouts=len(member.history.dropouts) if member.history else None,
     )

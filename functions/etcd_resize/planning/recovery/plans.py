@@ -12,6 +12,7 @@ from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.planning.recovery.snapshot_lineage import Lineage, classify_snapshot
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     judge_restart,
@@ -226,15 +227,10 @@ def parse_snapshot_time(uri: str) -> float:
 def select_candidate_snapshots(uris: Iterable[str], last_recovery: RecoveryRecord) -> list[str]:
     """Return the snapshots that a repair may start from, newest first.
 
-    Snapshots from before the last restore or repair are excluded, because they contain data that was discarded
-    then. Their revisions do not reveal this, because etcd 3.4 reuses revisions. The snapshot that the last recovery
-    itself started from remains a candidate.
+    These are the complete snapshots since the last recovery, and the one from which that recovery has started.
     """
-    newer = sorted(
-        (uri for uri in uris if parse_snapshot_time(uri) > last_recovery.started_at),
-        key=parse_snapshot_time,
-        reverse=True,
-    )
+    current = (uri for uri in uris if classify_snapshot(uri, last_recovery) == Lineage.CURRENT)
+    newer = sorted(filter(parse_snapshot_time, current), key=parse_snapshot_time, reverse=True)
     return [*newer, *filter(None, [last_recovery.snapshot_uri])][:MAX_SNAPSHOT_CANDIDATES]
 
 
