@@ -212,15 +212,36 @@ class _Deletion:
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
             _warn_about_abandoned_resources(account, stack, console)
             deleted = try_delete("FORCE_DELETE_STACK")
+        elif self._may_retain_custom_resources() and (
+            build_retain_option(account, stack, stack.id)
+            or member_stacks.has_member_without_function(account, stack)
+        ):
+            deleted = try_delete()
         if not deleted:
             raise CommandError(
                 failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
             )
 
+    def _may_retain_custom_resources(self) -> bool:
+        """Return whether the next attempt may skip the custom resources whose functions are gone.
+
+        Without instances, they guard nothing, unless ``Cluster`` has yet to remove members from a joined cluster.
+        """
+        account, stack = self._account, self._stack
+        if self._status != StackStatus.DELETE_FAILED:
+            return False
+        return self._force or not (
+            members.list_owned_instance_ids(account, stack)
+            or (
+                stack.parameters.existing_endpoints
+                and "Cluster" in last_snapshot.list_remaining_resources(account, stack)
+            )
+        )
+
     def _try_delete_stack(self, role_option: dict[str, str], mode: str = "STANDARD") -> bool:
         """Delete the stack and the records that outlive it, and return whether the stack is gone."""
         account, stack, console = self._account, self._stack, self._console
-        can_retain = self._force and self._status == StackStatus.DELETE_FAILED and mode == "STANDARD"
+        can_retain = mode == "STANDARD" and self._may_retain_custom_resources()
         if can_retain and member_stacks.has_member_without_function(account, stack):
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         retain_option = build_retain_option(account, stack, stack.id) if can_retain else {}

@@ -96,11 +96,8 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
 
 def format_failures(failures: list[StackFailure], status: str = "") -> str:
     """Format each failure with its time, stack and resource, and add a remedy that works in the stack's ``status``."""
-    table = [
-        advice
-        for advice in AWS_ERROR_ADVICE
-        if not (advice.needs_intact_stack and status == StackStatus.DELETE_FAILED)
-    ]
+    is_partly_deleted = status in {StackStatus.DELETE_FAILED, StackStatus.ROLLBACK_FAILED}
+    table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
     lines = []
     for failure in failures:
         lines += [

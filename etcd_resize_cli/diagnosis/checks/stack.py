@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
@@ -39,6 +39,13 @@ FINDINGS_BY_WAY_OUT = {
         (_DELETE,),
     ),
 }
+_UNFINISHED_ROLLBACK = Finding(
+    "stack",
+    "the first deploy has failed, and so has its rollback",
+    "remove the cause, and delete what is left. The next etcd-resize deploy keeps the parameters",
+    (_DELETE,),
+)
+"""A deployment would only repeat CloudFormation's deletion, which can need the functions that are gone by now."""
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
 PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
@@ -55,7 +62,9 @@ RECENT_SNAPSHOT_SECONDS = 300.0
 
 def check_stack_status(situation: Situation) -> Iterator[Finding]:
     """Report a status in which the stack accepts no update."""
-    if situation.status.way_out in FINDINGS_BY_WAY_OUT:
+    if situation.status == StackStatus.ROLLBACK_FAILED:
+        yield _UNFINISHED_ROLLBACK
+    elif situation.status.way_out in FINDINGS_BY_WAY_OUT:
         yield FINDINGS_BY_WAY_OUT[situation.status.way_out]
 
 

@@ -27,6 +27,10 @@ def list_vpc_zones(vpc: str, region: str) -> list[ZoneSummary]:
         return list_private_zones(boto3.client("route53", config=_CLIENT_CONFIG), vpc, region)
 
 
+class ZoneNotEmpty(Refused):
+    """A hosted zone has records that keep it from being deleted."""
+
+
 class HostedZone:
     """A Route 53 hosted zone. Every method raises Refused if a call fails.
 
@@ -86,7 +90,7 @@ class HostedZone:
         }
 
     def check_empty(self) -> None:
-        """Raise Refused if the zone has records other than its own NS and SOA records."""
+        """Raise ZoneNotEmpty if the zone has records other than its own NS and SOA records."""
         try:
             with translate_aws_errors(f"list the records in the hosted zone {self._id}"):
                 records = self._route53.list_resource_record_sets(HostedZoneId=self._id)["ResourceRecordSets"]
@@ -95,4 +99,4 @@ class HostedZone:
                 return
             raise
         if names := [record["Name"] for record in records if record["Type"] not in {"NS", "SOA"}]:
-            raise Refused(f"the hosted zone {self._id} still has the record {names[0]}", "delete it")
+            raise ZoneNotEmpty(f"the hosted zone {self._id} still has the record {names[0]}", "delete it")

@@ -25,15 +25,17 @@ from uuid import uuid4
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.bucket import StateStore
-from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.aws.route53 import HostedZone, ZoneNotEmpty
 from etcd_resize.aws.vpc import NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records
 from etcd_resize.engine.dns_deletion import delete_member_records
 from etcd_resize.errors import (
+    DENIAL_REMEDY,
     REPORT_BUG_REMEDY,
     EtcdResizeError,
+    Forbidden,
     Missing,
     Refused,
     describe_bug,
@@ -48,6 +50,7 @@ from etcd_resize.planning.dns import (
     NEGATIVE_TTL_SECONDS,
     build_dns_records,
     list_names_of_possible_voters,
+    list_released_names,
     select_names_to_delete,
 )
 from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
@@ -90,11 +93,16 @@ class ResourceResponse:
     attributes: Mapping[str, str] = field(default_factory=dict)
 
 
+class _ZoneDeletionBlocked(Forbidden):
+    """A denial has left records in the stack's hosted zone, whose deletion will fail without naming that cause."""
+
+
 def handler(event: object, context: Any) -> None:
     """Handle a CloudFormation event for one of the network's custom resources, and send the response.
 
-    A Delete is reported as successful even if it fails. The daily keep-alive event gets no response. Raises
-    InvalidRequest, without sending a response, if any other event does not come from CloudFormation.
+    A Delete is reported as successful even if it fails, unless a denial blocks the deletion of the hosted zone. The
+    daily keep-alive event gets no response. Raises InvalidRequest, without sending a response, if any other event does
+    not come from CloudFormation.
     """
     if isinstance(event, dict) and KEEP_ACTIVE_EVENT.items() <= event.items():
         # The permissions boundary may have denied this when the zone was created.
@@ -106,16 +114,17 @@ def handler(event: object, context: Any) -> None:
     )
     request = normalize_event(event)
     problem, result = "", ResourceResponse(request.get("PhysicalResourceId") or "none")
+    # The deletion of a stack must not fail because of a resource that costs nothing.
+    may_fail = request["RequestType"] != "Delete"
     try:
         result = HANDLERS[request["ResourceType"]](request)
     except EtcdResizeError as reason:
-        problem = str(reason)
+        problem, may_fail = str(reason), may_fail or isinstance(reason, _ZoneDeletionBlocked)
         logger.warning("%s", reason.full_message)
     except Exception as bug:
         problem = f"the function has a bug ({describe_bug(bug)}): {REPORT_BUG_REMEDY}"
         logger.exception("a defect of this function")
-    # The deletion of a stack must not fail because of a resource that costs nothing.
-    failed = bool(problem) and request["RequestType"] != "Delete"
+    failed = bool(problem) and may_fail
     response.respond_to_event(request, context, result.physical_id, problem, result.attributes, failed=failed)
 
 
@@ -399,7 +408,24 @@ def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
         retry_while_refused(HostedZone(zone).check_empty)
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.
         logger.warning("the hosted zone %s may still have DNS records: %s", zone, reason.full_message)
+        _delete_leftover_records(zone, has_records=isinstance(reason, ZoneNotEmpty))
     return ResourceResponse(zone)
+
+
+def _delete_leftover_records(zone: str, *, has_records: bool) -> None:
+    """Try once more to delete the records that the members' stacks should have deleted.
+
+    Raises _ZoneDeletionBlocked after a denial, unless the zone may be empty.
+    """
+    names = []
+    try:
+        names = list_released_names(_read_states(), zone)
+        for tls in (True, False):  # The names of the SRV records depend on a setting that the event lacks.
+            delete_member_records(HostedZone(zone), names, tls=tls)
+    except Refused as reason:
+        if isinstance(reason, Forbidden) and (has_records or names):
+            raise _ZoneDeletionBlocked(reason.problem.text, DENIAL_REMEDY) from reason
+        logger.warning("%s", reason)
 
 
 def _limit_negative_ttl(zone_id: str) -> None:

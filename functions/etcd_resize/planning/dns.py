@@ -238,6 +238,26 @@ def list_names_of_possible_voters(states: Iterable[State]) -> list[MemberNames]:
     ]
 
 
+def list_released_names(states: Iterable[State], zone: str) -> list[MemberNames]:
+    """Return the names in a zone that an accepted deletion has left to the members' stacks.
+
+    A member that a rollback has left behind has no such stack, and keeps its names for as long as its instance exists.
+    """
+    released = []
+    for state in states:
+        listed = next(iter(state.reconciled_member_lists), ())
+        stranded = {
+            managed.identity.address
+            for managed in state.members
+            if listed and str(managed.desired) not in listed
+        }
+        if state.dns_names_released and state.deleting:
+            released += [
+                names for names in state.dns_names if names.zone == zone and names.address not in stranded
+            ]
+    return released
+
+
 def select_names_to_delete(member: MemberNames, states: Sequence[State]) -> list[MemberNames]:
     """Return the members whose records go when CloudFormation deletes the resource that owns those of ``member``.
 

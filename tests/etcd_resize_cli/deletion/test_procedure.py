@@ -256,6 +256,20 @@ def test_stack_that_has_left_a_joined_cluster_terminates_only_unprotected_instan
     assert account.list_remaining_instances() == (["i-1"] if is_protected else [])
 
 
+@pytest.mark.parametrize("guarded", ["nothing", "an instance", "a joined cluster"])
+def test_failed_rollback_skips_a_resource_without_a_function_only_if_it_guards_nothing(guarded: str) -> None:
+    account = DeletableAccount(status="ROLLBACK_FAILED", report=None, state=None, resources=("Cluster",))
+    account.undeletable = "Cluster"
+    if guarded != "an instance":
+        account.instances.clear()
+    if guarded == "a joined cluster":
+        account.parameters["ExistingEndpoints"] = "https://10.9.0.1:2379"
+    with suppress(CommandError):
+        account.run_delete()
+    assert (account.status == "DELETE_COMPLETE") == (guarded == "nothing")
+    assert any(retained for _, retained in account.retained) == (guarded == "nothing")
+
+
 def test_blank_existing_endpoints_do_not_pass_for_a_joined_cluster() -> None:
     account = DeletableAccount(status="DELETE_FAILED", state=replace(STATE, members=()))
     account.parameters["ExistingEndpoints"] = " "

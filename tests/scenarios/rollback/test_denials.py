@@ -7,17 +7,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws.ec2 import Instances
+from etcd_resize.cloudformation import response
 from etcd_resize.engine.deletion import record_observed_protections
 from etcd_resize.engine.executor import UNPROTECT_TIMEOUT_SECONDS
 from etcd_resize.errors import DENIAL_REMEDY, FAILED_DELETION_REMEDY, Forbidden, Refused
+from etcd_resize.handlers import network
 from etcd_resize.model.console import find_failure_line
+from tests.support.fakes import events
 from tests.support.fakes.aws import FakeInstances
 from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.named_stack import NamedStack
+from tests.support.fakes.route53 import OWN_ZONE_ID
 from tests.support.fakes.stack import FakeStack
 
 STOP, TERMINATION, LOOKUP = "DisableApiStop", "DisableApiTermination", "DescribeInstanceAttribute"
@@ -147,3 +153,56 @@ def test_denied_download_is_not_blamed_on_the_image(monkeypatch: pytest.MonkeyPa
     with pytest.raises(Refused, match=r"^a new instance is denied a download .*s3:GetObject") as denial:
         world.reconcile(members)
     assert denial.value.problem.remedy == DENIAL_REMEDY
+
+
+def delete_zone_guard(monkeypatch: pytest.MonkeyPatch, world: NamedStack) -> tuple[str, str]:
+    """Send the network function the Delete of ``Custom::EtcdZone``, and return the response's status and reason."""
+    monkeypatch.setenv(response.LOOPBACK_RESPONSES_VARIABLE, "1")
+    monkeypatch.setenv("BUCKET", "bucket")
+    monkeypatch.setattr(network, "HostedZone", world.route53.open_zone)
+    monkeypatch.setattr(network, "StateStore", lambda _: world.bucket)
+    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(response, "send_response", send := Mock())
+    event = events.build_event("Delete", "Custom::EtcdZone", {}, physical_id=OWN_ZONE_ID)
+    network.handler(event, Mock(invoked_function_arn=events.FUNCTION_ARN))
+    return send.call_args.args[1]["Status"], send.call_args.args[1]["Reason"]
+
+
+@pytest.mark.parametrize("call", ["list_records", "change_records", "read_state"])
+def test_deletion_names_the_denial_that_leaves_records_in_the_zone(
+    monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    world = NamedStack()
+    world.resize(1)
+    world.delete()
+    zone = world.route53.open_zone(OWN_ZONE_ID)
+    with monkeypatch.context() as denial:
+        denial.setattr(
+            world.bucket if call == "read_state" else zone, call, Mock(side_effect=Forbidden(call, ""))
+        )
+        assert delete_zone_guard(monkeypatch, world) == ("FAILED", f"{call}: {DENIAL_REMEDY}")
+    assert delete_zone_guard(monkeypatch, world) == ("SUCCESS", "")
+    assert not zone.records
+
+
+def test_creation_rolls_back_if_route_53_denies_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = NamedStack()
+    world.route53.open_zone(OWN_ZONE_ID).error_code = "AccessDenied"
+    reason = world.deploy(1).reason
+    assert DENIAL_REMEDY in reason
+    assert "HostedZoneId" not in reason
+    world.delete()
+    assert delete_zone_guard(monkeypatch, world) == ("SUCCESS", "")
+
+
+def test_member_that_a_rollback_has_left_keeps_its_records_when_the_zone_is_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = NamedStack()
+    world.resize(2)
+    state, version = world.bucket.read_state(events.STATE_PREFIX)
+    listed, stranded = state.members
+    world.bucket.write_state(events.STATE_PREFIX, state.with_reconciled_members((listed.desired,)), version)
+    world.send_cluster_event([str(listed.desired)], action="Delete")
+    delete_zone_guard(monkeypatch, world)
+    assert world.route53.open_zone(OWN_ZONE_ID).list_addresses("etcd.internal") == {stranded.identity.address}

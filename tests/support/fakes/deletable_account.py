@@ -118,6 +118,8 @@ class DeletableAccount:
     has_termination_protection: bool = False
     resources: tuple[str, ...] = ()
     """The logical IDs of the resources that the stack still has."""
+    undeletable: str = ""
+    """The logical ID of a resource whose deletion fails unless it is retained."""
     missing: tuple[StackResource, ...] = ()
     """The resources that were deleted outside CloudFormation."""
     instances: dict[str, FakeEc2Instance] = field(default_factory=lambda: {"i-1": FakeEc2Instance()})
@@ -260,7 +262,9 @@ class DeletableAccount:
         self.handle_delete()
         self.handle_delete = lambda: None  # The deletion has removed the function.
         is_blocked = request["DeletionMode"] == "STANDARD" and (
-            self.list_remaining_instances() or self.records
+            self.list_remaining_instances()
+            or self.records
+            or self.undeletable not in {"", *request.get("RetainResources", ())}
         )
         self.status = "DELETE_FAILED" if is_blocked else "DELETE_COMPLETE"
 

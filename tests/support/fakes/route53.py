@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors
+from etcd_resize.aws.route53 import ZoneNotEmpty
 from etcd_resize.model.dns import DnsRecord, DnsRecordKey, ZoneSummary, get_record_key, get_record_values
 from etcd_resize.model.plan import Clock
 
@@ -65,6 +66,10 @@ class FakeHostedZone:
         records |= {get_record_key(record): record for record in upserts}
         self.versions.append((self.clock.monotonic(), records))
         return str(len(self.versions) - 1)
+
+    def check_empty(self) -> None:
+        if self.list_records(self.name):
+            raise ZoneNotEmpty("the hosted zone still has a record", "delete it")
 
     def is_in_sync(self, change_id: str) -> bool:
         _raise_aws_error(self.error_code if self.allows_get_change else "AccessDenied")
