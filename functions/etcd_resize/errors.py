@@ -11,7 +11,8 @@ from __future__ import annotations
 import copy
 import re
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, Self
@@ -239,6 +240,19 @@ class Retryable(EtcdResizeError):
     decision, instead of simply repeating the change.
     """
 
+    may_have_disrupted = True
+    """Whether a request to restart or pause a member may have done so. Only evidence makes this false."""
+
+
+@contextmanager
+def before_disruption() -> Iterator[None]:
+    """Mark a ``Retryable`` error of this block or function as one that has neither restarted nor paused a member."""
+    try:
+        yield
+    except Retryable as error:
+        error.may_have_disrupted = False
+        raise
+
 
 class LearnerBehind(Retryable):
     """A learner was not promoted, because it has not caught up. It must apply the Raft entry ``required_index``."""
@@ -251,6 +265,10 @@ class LearnerBehind(Retryable):
 class Unreached(Retryable):
     """The proxy function in the VPC could not be invoked. Nothing was changed, and the cluster may be healthy."""
 
+    may_have_disrupted = False
+
 
 class Unanswered(Unreached):
     """The response of the proxy function was lost. The request may have succeeded, or may still be running."""
+
+    may_have_disrupted = True

@@ -1,18 +1,20 @@
 """Execute a plan: observe the cluster, plan, apply the first step, and observe again.
 
 ``ControlLoop`` is the only control loop of the package. It knows nothing about resources or rules. It only tracks
-how long it has waited, and fails with the last reason for waiting when a timeout expires.
+how long it has waited, and fails with the last reason for waiting when a timeout expires. It also fails rather than
+restart or pause the same member again and again.
 """
 
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
-from etcd_resize.errors import GaveUp, OutOfTime, Refused, Retryable
+from etcd_resize.errors import GaveUp, OutOfTime, Problem, Refused, Retryable
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     PLAN_LOG_PREFIX,
@@ -36,6 +38,7 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
 )
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 
 POLL_INTERVAL_SECONDS = 0.1
@@ -46,11 +49,29 @@ the members are already busy while one of them receives a large database."""
 MAX_BACKOFF_SECONDS = 1.0
 WAIT_LOG_INTERVAL_SECONDS = 10.0
 """How often a wait is logged, so that a user who watches the log sees that the function is alive."""
+MAX_DISRUPTIONS = 3
+"""How often one kind of step may restart or pause the same member. A plan that makes progress needs it only once."""
+MAX_MAINTENANCE_REJECTIONS = 3
+"""How often such a step may be rejected in an operation that is cheap to run again, unlike a stack update."""
+DISRUPTION_RETRY_SECONDS = 5.0
+"""The pause before such a step is attempted again after an error. It is long enough for an election."""
 
 logger = logging.getLogger(__name__)
 
 ObservationT = TypeVar("ObservationT")
 StepHandler: TypeAlias = Callable[[Any], None]
+DisruptiveStep: TypeAlias = RestartMember | Drain | Defragment
+"""The steps that restart or pause a running member which stays in the cluster."""
+
+
+@dataclass
+class _Attempts:
+    """The attempts of one kind of disruptive step on one member."""
+
+    disruptions: int = 0
+    """How many of them have restarted or paused the member, or may have."""
+    rejections: int = 0
+    last_problem: Problem | None = None
 
 
 @dataclass
@@ -63,6 +84,10 @@ class ControlLoop:
     deadline: float
     """The deadline in monotonic seconds. It limits waiting, but does not interrupt a step that has begun."""
     progress: Progress = field(default_factory=Progress)
+    max_rejections: float = float("inf")
+    """How often a disruptive step may be rejected without effect. By default, it is retried until the deadline."""
+    _attempts: dict[tuple[type, int], _Attempts] = field(default_factory=lambda: defaultdict(_Attempts))
+    """The attempts so far, by the type of the step and the ID of its member."""
     _wait_cause: str = ""
     _waiting_since: float = 0.0
     _wait_logged_at: float = 0.0
@@ -95,6 +120,9 @@ class ControlLoop:
             if not current_plan.steps:
                 return observed
             step = current_plan.steps[0]
+            if isinstance(step, DisruptiveStep):
+                self._apply_disruptive_step(step, current_plan.symptom)
+                continue
             try:
                 for step in _get_next_step_batch(current_plan.steps):
                     self._apply_step(step)
@@ -109,6 +137,31 @@ class ControlLoop:
         """Apply the steps in order, without observing the cluster between them."""
         for step in steps:
             self._apply_step(step)
+
+    def _apply_disruptive_step(self, step: DisruptiveStep, symptom: str) -> None:
+        """Restart or pause a member, or raise GaveUp if the same step has repeatedly failed to end ``symptom``."""
+        attempts = self._attempts[type(step), step.member.id]
+        if attempts.disruptions >= MAX_DISRUPTIONS or attempts.rejections >= self.max_rejections:
+            problem = attempts.last_problem or Problem("unknown", f"it did not help to {step}")
+            raise GaveUp(
+                f"{symptom.format(member=step.member.label)}: {problem.text}"
+                f" (attempted {attempts.disruptions + attempts.rejections} times)",
+                problem.remedy
+                or f"look for the cause with etcd-resize logs {format_command(step.member.name)}",
+            )
+        try:
+            self._apply_step(step)
+        except Retryable as error:
+            if error.may_have_disrupted:
+                attempts.disruptions += 1
+            else:
+                attempts.rejections += 1
+            attempts.last_problem = problem = error.problem
+            self._sleep_or_raise_on_timeout(Wait("retry", problem.text, remedy=problem.remedy))
+            self._sleep_within_deadline(problem.text, DISRUPTION_RETRY_SECONDS, problem.remedy)
+        else:
+            attempts.disruptions += 1
+            attempts.last_problem = None
 
     def _apply_step(self, step: Step) -> None:
         """Apply one step, and record it in ``progress``."""

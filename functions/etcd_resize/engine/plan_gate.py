@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Self
 
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import Retryable
+from etcd_resize.errors import Retryable, before_disruption
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.model.membership import ClusterView, Identity
@@ -82,6 +82,7 @@ class PlanGate:
         self._reviewed = plan.steps[0], disruption
         return plan
 
+    @before_disruption()
     def admit(self, step: Step) -> None:
         """Let the step that ``review`` has just returned pass. Raises Retryable if it needs another review."""
         reviewed, self._reviewed = self._reviewed, None

@@ -163,7 +163,10 @@ def _unwrap_response(request: operations.ProxyOperation[ResponseT], response: Ma
     problem = from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
     if "required_index" in response:
         raise LearnerBehind(problem.text, problem.remedy, response["required_index"])
-    raise error_type.from_problem(problem)
+    error = error_type.from_problem(problem)
+    if isinstance(error, Retryable):
+        error.may_have_disrupted = response.get("may_have_disrupted", True)
+    raise error
 
 
 class Gateway:

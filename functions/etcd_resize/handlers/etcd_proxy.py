@@ -26,6 +26,7 @@ from etcd_resize.errors import (
     LockedOut,
     Refused,
     Retryable,
+    before_disruption,
     describe_bug,
 )
 from etcd_resize.etcd import key_values, port_probes
@@ -317,7 +318,8 @@ class _Invocation:
             self.etcd.own_addresses = event.own_addresses
             self.etcd.exclude_removed_members_from_probes(event.removed_members or {})
         else:
-            self._check_deadline()
+            with before_disruption():
+                self._check_deadline()
         return route.handler(self, from_dict(route.operation, event.arguments))
 
     def prepare_etcd(self) -> EtcdClient:
@@ -325,6 +327,7 @@ class _Invocation:
         self._read_view_before_change(MAX_VIEW_AGE_SECONDS)
         return self.etcd
 
+    @before_disruption()
     def _read_view_before_change(self, max_age: float = 0.0) -> ClusterView:
         view = self.proxy.read_view(self.etcd, max_age)
         self.proxy.expire_view()
@@ -439,8 +442,9 @@ class _Invocation:
     def drain_member(self, request: operations.Drain) -> None:
         """Shut a member's etcd down gracefully. Raises Retryable if that is not safe now."""
         member = request.member
-        if not can_drain_member(self._read_view_before_change(), member):
-            raise Retryable(f"{member.label} cannot restart now: it is the leader, or a member is down")
+        with before_disruption():
+            if not can_drain_member(self._read_view_before_change(), member):
+                raise Retryable(f"{member.label} cannot restart now: it is the leader, or a member is down")
         self._shut_down_gracefully(member, request.identity)
 
     def _shut_down_gracefully(self, member: Member, identity: Identity) -> None:
@@ -548,6 +552,8 @@ def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
     """
     outcome = "refused" if isinstance(error, Refused) else "retry"
     response = {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
+    if isinstance(error, Retryable) and not error.may_have_disrupted:
+        response["may_have_disrupted"] = False
     if isinstance(error, LearnerBehind):
         response["required_index"] = error.required_index
     return response

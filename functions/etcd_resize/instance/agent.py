@@ -44,6 +44,8 @@ DRAIN_COMMAND = "DRAIN"
 LOG_UPLOAD_COMMAND = "LOG"
 ACCEPTED_RESPONSE = "taken"
 REFUSED_RESPONSE_PREFIX = "refused: "
+FAILED_RESTART_RESPONSE = "refused: etcd did not start with the new certificate authorities"
+"""The only refusal that an agent sends after it has restarted a member."""
 OWN_DATA_SOURCE = "data -"
 """The restore source in ``build_join_command`` that stands for the instance's own data."""
 REVISION_BUMP = 1_000_000_000
@@ -226,13 +228,18 @@ def _send_request(identity: Identity, text: str, timeout: float) -> str:
     try:
         return _get_last_line(_send_and_receive(identity.address, text, timeout))
     except OSError as error:
-        raise Retryable(f"cannot configure {identity.name}: {_describe_connection_error(error)}") from error
+        failure = Retryable(f"cannot configure {identity.name}: {_describe_connection_error(error)}")
+        failure.may_have_disrupted = not isinstance(error, ConnectionRefusedError)
+        raise failure from error
 
 
 def _build_command_error(identity: Identity, response: str) -> Retryable:
-    return Retryable(
+    error = Retryable(
         f"cannot configure {identity.name}: {response or 'its agent did not respond'}", "replace this member"
     )
+    is_refusal = response.startswith(REFUSED_RESPONSE_PREFIX)
+    error.may_have_disrupted = not is_refusal or response == FAILED_RESTART_RESPONSE
+    return error
 
 
 def _describe_connection_error(error: OSError) -> str:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
-from etcd_resize.engine.control_loop import ControlLoop
+from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
@@ -30,8 +29,6 @@ from etcd_resize.planning import clients as decisions
 from etcd_resize.planning import users
 from etcd_resize.planning.housekeeping import MemberTrust
 from etcd_resize.planning.rules import Progress
-
-RESTART_ATTEMPTS = 3
 
 logger = logging.getLogger(__name__)
 
@@ -243,7 +240,6 @@ def _restart_members_to_disconnect_clients(
     gateway = stack.connect(state)
     gate = PlanGate(stack, gateway, "the disconnection of revoked clients")
     rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway, gate), dict[int, str]()
-    attempts = Counter[int]()
     busy_error = Refused(
         "the members cannot restart while the stack is being updated or repaired",
         "run the same command again when etcd-resize status shows that this has finished",
@@ -253,17 +249,14 @@ def _restart_members_to_disconnect_clients(
 
     def restart_member(step: RestartMember) -> None:
         member = step.member
-        attempts[member.id] += 1
         try:
             rotation.restart_with_new_authorities(step)
-        except Retryable as reason:
+        except Retryable as error:
             # etcd can take longer to restart than the function waits for a response.
-            if any(
+            if not error.may_have_disrupted or any(
                 current.id == member.id and current.health.reachable for current in gateway.view().members
             ):
-                if attempts[member.id] < RESTART_ATTEMPTS:
-                    raise
-                raise reason.with_context("open connections may remain") from reason
+                raise
         restarted[member.id] = member.name
 
     def plan_restarts(observation: tuple[ClusterView, Mapping[int, MemberTrust]], progress: Progress) -> Plan:
@@ -274,7 +267,9 @@ def _restart_members_to_disconnect_clients(
             for member, trust in observation[1].items()
         }
         planned = rotation.plan_next_steps(observation[0], trusts, progress)
-        return replace(planned, goal="close all connections")
+        return replace(
+            planned, goal="close all connections", symptom="open connections may remain on {member}"
+        )
 
     handlers: dict[type, Callable[[Any], None]] = {
         RenewCertificate: rotation.send_new_certificate,
@@ -283,7 +278,7 @@ def _restart_members_to_disconnect_clients(
     }
     clock = services.clock
     with gate:
-        ControlLoop(handlers, clock, clock.monotonic() + budget).run(
-            rotation.observe_cluster_and_member_trust, plan_restarts
-        )
+        ControlLoop(
+            handlers, clock, clock.monotonic() + budget, max_rejections=MAX_MAINTENANCE_REJECTIONS
+        ).run(rotation.observe_cluster_and_member_trust, plan_restarts)
     return {"Restarted": [*restarted.values()]}

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import dataclass, field
 
 from etcd_resize.engine import executor
-from etcd_resize.engine.control_loop import ControlLoop, StepHandler
+from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop, StepHandler
 from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanGate
-from etcd_resize.errors import GaveUp, Retryable
+from etcd_resize.errors import GaveUp
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.model.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
-from etcd_resize.model.text import format_command
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
 from etcd_resize.planning.rules import Progress
-
-MAX_ATTEMPTS_PER_STEP = 3
-"""How often a step is attempted before the run fails. Each attempt to defragment can pause a member."""
-RETRY_DELAY_SECONDS = 5.0
-"""The pause before a failed step is attempted again. It is long enough for an election."""
 
 
 def defragment_all(context: MaintenanceContext) -> UpkeepResponse:
@@ -53,8 +46,6 @@ class Defragmentation:
     automatic: bool
     _sizes_before: dict[str, int] = field(default_factory=dict)
     """The database size in bytes that each defragmented member had before, by member name."""
-    _failures: Counter[tuple[type, int]] = field(default_factory=Counter)
-    """The number of failed attempts, by the type of the step and the ID of its member."""
     _longest_seconds: float = 0.0
     """How long the slowest member has taken so far."""
     _drainable_instances: dict[int, Identity] | None = None
@@ -71,14 +62,18 @@ class Defragmentation:
         context = self.context
         handlers: dict[type, StepHandler] = {
             MoveLeader: self._gate.move_leader,
-            Drain: self._limit_attempts(self._drain_member),
-            Defragment: self._limit_attempts(self._defragment_member),
+            Drain: self._drain_member,
+            Defragment: self._defragment_member,
             DisarmAlarm: lambda _: context.gateway.disarm(),
         }
+        loop = ControlLoop(
+            handlers,
+            context.stack.services.clock,
+            context.deadline,
+            max_rejections=MAX_MAINTENANCE_REJECTIONS,
+        )
         with self._gate:
-            view = ControlLoop(handlers, context.stack.services.clock, context.deadline).run(
-                context.read_view, self._plan_next_steps
-            )
+            view = loop.run(context.read_view, self._plan_next_steps)
         sizes_after = {member.name: member.health.db_size for member in view.members}
         changes = [
             f"{name} from {size} to {sizes_after[name]} bytes"
@@ -89,29 +84,6 @@ class Defragmentation:
         result: UpkeepResponse = {"Defragmented": "; ".join(changes) or "none"}
         warning = releases.describe_defragmentation_risk(member.health.version for member in view.members)
         return {**result, "Warning": warning} if changes and warning else result
-
-    def _limit_attempts(self, handler: StepHandler) -> StepHandler:
-        """Wrap a step handler so that it raises GaveUp after repeated failures for the same member.
-
-        The control loop would otherwise repeat the step until the Lambda function times out.
-        """
-
-        def limited_handler(step: Drain | Defragment) -> None:
-            try:
-                handler(step)
-            except Retryable as error:
-                key = type(step), step.member.id
-                self._failures[key] += 1
-                if self._failures[key] >= MAX_ATTEMPTS_PER_STEP:
-                    raise GaveUp(
-                        f"{error.problem.text} (attempted {MAX_ATTEMPTS_PER_STEP} times)",
-                        error.problem.remedy
-                        or f"look for the cause with etcd-resize logs {format_command(step.member.name)}",
-                    ) from error
-                self.context.stack.services.clock.sleep(RETRY_DELAY_SECONDS)
-                raise
-
-        return limited_handler
 
     def _plan_next_steps(self, view: ClusterView, progress: Progress) -> Plan:
         # A resize can begin at any time, and no member may restart during one. The stored state is read each time,

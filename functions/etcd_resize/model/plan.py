@@ -274,6 +274,8 @@ class Plan:
 
     goal: str
     steps: tuple[Step, ...] = ()
+    symptom: str = "{member} has not changed"
+    """A format string that says what is still wrong with a member that the plan restarts or pauses."""
 
     def __str__(self) -> str:
         return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE_TEXT)

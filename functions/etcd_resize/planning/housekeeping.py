@@ -84,9 +84,14 @@ def plan_ca_rotation(
     remaining = [member for member in view.voters if not trust_by_id[member.id].trusts_current_authorities]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
         steps += [*_prepare_restart(view, member), RestartMember(member)]
-    return Plan(goal, tuple(steps))
+    return Plan(
+        goal,
+        tuple(steps),
+        "the certificate authorities that {member} reports are still not the requested ones",
+    )
 
 
+_DEFRAGMENTATION_SYMPTOM = "{member} is still not defragmented"
 MIN_FREE_BYTES = 100 * 10**6
 """A member is defragmented automatically only if its database has at least this much free space."""
 MIN_FREE_FRACTION, URGENT_MIN_FREE_FRACTION = 0.5, 0.2
@@ -145,7 +150,11 @@ def plan_defragmentation(
     )
     if blocker:
         return Plan(goal, (blocker,))
-    return Plan(goal, _build_defragmentation_steps(view, remaining, progress, quotas, draining))
+    return Plan(
+        goal,
+        _build_defragmentation_steps(view, remaining, progress, quotas, draining),
+        _DEFRAGMENTATION_SYMPTOM,
+    )
 
 
 def plan_auto_defragmentation(
@@ -182,7 +191,11 @@ def plan_auto_defragmentation(
         and is_worth_defragmenting(member.health, quota)
         and not judge_restart(view, member).is_unsafe
     ]
-    return Plan(goal, _build_defragmentation_steps(view, remaining, progress, quotas, draining))
+    return Plan(
+        goal,
+        _build_defragmentation_steps(view, remaining, progress, quotas, draining),
+        _DEFRAGMENTATION_SYMPTOM,
+    )
 
 
 def needs_drain_before_defragmentation(member: Member) -> bool:
