@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from etcd_resize.aws import paginate
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step_from_log_line
+from etcd_resize.model.membership import strip_member_ids
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -17,6 +18,8 @@ from etcd_resize_cli.errors import CommandError
 RUNTIME_LINE_PATTERN = re.compile(r"(?:START|END|INIT_START) ")
 """The lines that the Lambda runtime writes before and after each invocation."""
 LOG_PREFIX_PATTERN = re.compile(r"^\[(\w+)\]\t\S+(?: \S+)?\t(?:[0-9a-f-]{36}\t)?")
+WAIT_LINE_INTERVAL_MILLISECONDS = 10_000
+"""The minimum time between two lines about waits, whose reasons can change with each measurement."""
 
 
 def fetch_log_events(
@@ -44,31 +47,48 @@ def read_log_lines(account: Account, stack: Stack, function: str, hours: float) 
 class StepReader:
     """A reader of the steps that the provider function logs. It returns each step once."""
 
-    def __init__(self, account: Account) -> None:
-        self._account = account
+    def __init__(self, account: Account, *, includes_waits: bool = False) -> None:
+        """Create the reader. Pass ``includes_waits`` if no spinner shows ``wait_reason``."""
+        self._account, self._includes_waits = account, includes_waits
+        self._returned_wait, self._next_wait_at = "", 0
         self._seen_lines: set[tuple[int, str]] = set()
         self.wait_reason = ""
         """What the function was waiting for in the last line that was read, if anything."""
 
     def read_new_steps(self, stack: Stack, since: float) -> list[tuple[datetime, str]]:
-        """Return the time and the text of each new step after ``since``, except for the steps that only wait."""
+        """Return the time and the text of each new step after ``since``, and of the waits if they are included."""
+        query = {} if self._includes_waits else {"filterPattern": f'"{PLAN_LOG_PREFIX}"'}
         # Read all pages first, so that an error on a later page loses no step.
         lines = [
             (event["timestamp"], event["message"])
-            for event in fetch_log_events(
-                self._account, stack, "resize", since, filterPattern=f'"{PLAN_LOG_PREFIX}"'
-            )
+            for event in fetch_log_events(self._account, stack, "resize", since, **query)
         ]
         steps = []
         for milliseconds, message in lines:
             if (milliseconds, message) in self._seen_lines:
                 continue
             self._seen_lines.add((milliseconds, message))
-            text, is_waiting = parse_first_step_from_log_line(message)
-            self.wait_reason = text if is_waiting else ""
-            if text and not is_waiting:
+            if text := self._describe_log_line(milliseconds, message):
                 steps.append((datetime.fromtimestamp(milliseconds / 1000, UTC), text))
         return steps
+
+    def _describe_log_line(self, milliseconds: int, message: str) -> str:
+        """Update ``wait_reason``, and return the text to print for a line of the log, which may be empty."""
+        if PLAN_LOG_PREFIX in message:
+            text, is_waiting = parse_first_step_from_log_line(message)
+            self.wait_reason = text if is_waiting else ""
+            if not is_waiting:
+                return text
+        elif WAIT_LOG_PREFIX in message:
+            self.wait_reason = strip_member_ids(message.partition(WAIT_LOG_PREFIX)[2].strip())
+        else:
+            return ""
+        is_due = self.wait_reason != self._returned_wait and milliseconds >= self._next_wait_at
+        if not (self._includes_waits and is_due):
+            return ""
+        self._returned_wait = self.wait_reason
+        self._next_wait_at = milliseconds + WAIT_LINE_INTERVAL_MILLISECONDS
+        return WAIT_LOG_PREFIX + self.wait_reason
 
 
 def format_progress_line(timestamp: datetime, text: str) -> str:

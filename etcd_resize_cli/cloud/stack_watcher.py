@@ -50,7 +50,7 @@ class StackWatcher:
             [stack.status] if stack.status == StackStatus.DELETE_IN_PROGRESS else []
         )
         """The statuses of the stack in its new events, oldest first."""
-        self._steps = StepReader(account)
+        self._steps = StepReader(account, includes_waits=not self._console.is_interactive)
 
     def wait_for_completion(self, cleanup_timeout: float = math.inf) -> StackStatus:
         """Print progress until the next stack operation has finished, and return the status in which it has ended.

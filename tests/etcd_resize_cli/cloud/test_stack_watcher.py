@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import itertools
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -10,8 +12,9 @@ from typing import Any, cast
 
 import pytest
 from botocore.exceptions import ClientError
+from rich.console import Console
 
-from etcd_resize_cli.cloud import denials, stack_watcher, stacks
+from etcd_resize_cli.cloud import denials, function_logs, stack_watcher, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.errors import CommandError
@@ -163,3 +166,26 @@ def test_a_description_that_stays_outdated_gets_a_warning(
     assert stacks.get_stack(cloud.account, "etcd").status == "CREATE_COMPLETE"
     denials.warn_about_skipped_steps()
     assert "cannot confirm the stack's status" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_redirected", [True, False])
+def test_redirected_output_says_once_what_the_function_waits_for(
+    monkeypatch: pytest.MonkeyPatch, *, is_redirected: bool
+) -> None:
+    messages_by_second = {
+        0: "plan: grow: wait: etcd-1 is still installing etcd",
+        10: "waiting: etcd-1 is still installing etcd",
+        11: "plan: grow: tell etcd-1 to start the cluster",
+        20: "waiting: cannot configure etcd-1: no answer in time",
+        21: "plan: grow: wait: etcd-1 has not started etcd yet",
+        22: "plan: grow: done",
+        40: "REPORT Duration: 40000 ms",
+    }
+    log = [{"timestamp": second * 1000, "message": text} for second, text in messages_by_second.items()]
+    monkeypatch.setattr(function_logs, "fetch_log_events", lambda *_, **__: log)
+    account, output = LaggingCloudFormation(monkeypatch, *CREATION).account, io.StringIO()
+    console = Console(file=output, force_interactive=not is_redirected)
+    StackWatcher(account, stacks.get_stack(account, "etcd"), console).run_with_progress(lambda: None)
+    waits = ["etcd-1 is still installing etcd", "cannot configure etcd-1: no answer in time"]
+    assert re.findall("waiting: (.*)", output.getvalue()) == (waits if is_redirected else [])
+    assert "tell etcd-1 to start the cluster" in output.getvalue()
