@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import chain, pairwise
 from typing import Any
 
-from etcd_resize.aws import remove_encoded_message
+from etcd_resize.model.denials import remove_encoded_message
 from etcd_resize.model.stack_status import Phase, StackStatus
 
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"

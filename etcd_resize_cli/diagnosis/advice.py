@@ -20,7 +20,8 @@ def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> 
     pattern matches.
     """
     line = " ".join(message.split())
-    has_remedy = MISSING_PERMISSION_PAGE in line  # A function has translated the denial.
+    # An event has only text, so the page is the only sign that a function has already given its remedy.
+    has_remedy = MISSING_PERMISSION_PAGE in line
     matches = [
         (pattern, advice)
         for advice in table
@@ -33,7 +34,7 @@ def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> 
     plain_remedy = (
         _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, advice.remedy).replace("**", "").replace("`", "")
     )
-    if MISSING_PERMISSION_PAGE in plain_remedy and not has_remedy:
+    if advice.is_denial and not has_remedy:
         plain_remedy += "".join(f" {hint.advice}." for hint in select_hints(line, (WITHOUT_DNS, WITHOUT_TLS)))
     return Problem("stack", message, plain_remedy, advice.command)
 

@@ -20,6 +20,8 @@ class Advice:
     """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
     needs_intact_stack: bool = False
     """Whether the remedy repairs the stack, which is impossible after a failed deletion."""
+    is_denial: bool = False
+    """Whether AWS has denied a call, which a parameter may avoid."""
     is_fallback: bool = False
     """Whether the remedy applies only if no other advice matches."""
 
@@ -110,6 +112,7 @@ AWS_ERROR_ADVICE = (
         "The service role lacks a permission. Run `etcd-resize role`, and repeat the change. If the role was up"
         f" to date, {_GRANT_LINK}, and please report the message.",
         command="etcd-resize role",
+        is_denial=True,
     ),
     Advice(
         ("role/etcd-resize-…/AWSCloudFormation",),
@@ -117,6 +120,7 @@ AWS_ERROR_ADVICE = (
         " own stacks. Check that the stack's name begins with the prefix, and that `RolePrefix` and"
         " `PermissionsBoundary` have the values that `etcd-resize samconfig` prints. If they do, run"
         f" `etcd-resize role`, and repeat the change. If that fails, too, {_GRANT_LINK}.",
+        is_denial=True,
     ),
     Advice(
         ("security token included in the request is expired",),
@@ -241,6 +245,7 @@ AWS_ERROR_ADVICE = (
         f"Your organization forbids this call, and no grant overrides that. Ask its administrator to {_GRANT_LINK}."
         " If the policy demands a region or tags, add `--region` or `--tag NAME=VALUE` to `etcd-resize role` and"
         " `etcd-resize deploy`.",
+        is_denial=True,
     ),
     Advice(
         (
@@ -252,26 +257,31 @@ AWS_ERROR_ADVICE = (
         f"AWS has denied a call, so {_GRANT_LINK}. Unless the message names another role, the caller is the stack's"
         " service role, or you if it has none.",
         is_fallback=True,
+        is_denial=True,
     ),
     Advice(
         ("Unauthorized tagging operation", "UnauthorizedTaggingOperation"),
         f"CloudFormation may not tag this resource. If you use the service role, run `etcd-resize role`. If that does"
         f" not help, {_GRANT_LINK}. For a KMS key, it is `kms:TagResource`.",
         is_fallback=True,
+        is_denial=True,
     ),
     Advice(
         ("new key policy will not allow you to update the key policy",),
         f"KMS requires that the role which creates a key may call `kms:PutKeyPolicy` on it, so {_GRANT_LINK}.",
+        is_denial=True,
     ),
     Advice(
         ("does not have permissions to call",),
         f"The function's own role or its boundary lacks this permission, so {_GRANT_LINK}.",
+        is_denial=True,
     ),
     Advice(
         ("the UserData…HTTP Error 403", "could not install etcd…amazonaws.com…HTTP Error 403"),
         "S3 has denied a new instance a download. It needs `s3:GetObject` for `ProviderRole`, also in the policy of the"
         f" VPC's S3 endpoint, so {_GRANT_LINK}.",
         is_fallback=True,
+        is_denial=True,
     ),
     Advice(
         ("Invalid BASE64 encoding of user data",),

@@ -22,7 +22,7 @@ from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, Par
 from botocore.exceptions import ConnectionError as BotoConnectionError
 
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Problem, Refused, Retryable
-from etcd_resize.model.denials import DenialHint, build_denial
+from etcd_resize.model.denials import DenialHint, build_denial, remove_encoded_message
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.stack_status import StackStatus
 
@@ -57,7 +57,6 @@ ACCESS_DENIED_CODES = {
     *("KMS.AccessDeniedException", "KMSAccessDeniedException", "EC2AccessDeniedException"),
     "403",  # S3's response to a HEAD request has no body, and so no other code.
 }
-_ENCODED_MESSAGE_PATTERN = re.compile(r"\.? ?Encoded authorization failure message: ?[\w+/=-]*")
 
 
 def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttling: bool = False) -> Any:
@@ -133,11 +132,6 @@ def translate_denial(error: ClientError, action: str, hints: Iterable[DenialHint
     return build_denial(
         f"cannot {action}: {message} (in the call {error.operation_name}{caller})", message, hints
     )
-
-
-def remove_encoded_message(message: str) -> str:
-    """Remove the long token that EC2 appends to a denial, which only an administrator can decode."""
-    return _ENCODED_MESSAGE_PATTERN.sub("", message)
 
 
 def get_error_code(problem: BaseException | None) -> str:

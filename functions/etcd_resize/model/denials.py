@@ -12,6 +12,8 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import DENIAL_REMEDY, Problem
 
+_ENCODED_MESSAGE_PATTERN = re.compile(r"\.? ?Encoded authorization failure message: ?[\w+/=-]*")
+
 
 @dataclass(frozen=True)
 class DenialHint:
@@ -57,6 +59,11 @@ USERS_OBJECT = DenialHint(
 )
 COMMON_HINTS = (OUTDATED_BOUNDARY, DOMAIN_OUTSIDE_PREFIX, WITHOUT_DNS, WITHOUT_ENDPOINT)
 """The hints that hold wherever a function has made the call."""
+
+
+def remove_encoded_message(message: str) -> str:
+    """Remove the long token that EC2 appends to a denial, which only an administrator can decode."""
+    return _ENCODED_MESSAGE_PATTERN.sub("", message)
 
 
 def select_hints(message: str, hints: Iterable[DenialHint]) -> list[DenialHint]:
