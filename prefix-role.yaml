@@ -49,7 +49,7 @@ Parameters:
   ManagedPolicyArns:
     Type: CommaDelimitedList
     Default: ''
-    Description: Managed policies with the permissions for the other resources of your templates that nest a cluster.
+    Description: Managed policies with further permissions for this role, such as those for your templates that nest a cluster.
   PermissionsBoundary:
     Type: String
     Default: ''
@@ -57,7 +57,7 @@ Parameters:
     ConstraintDescription: must be the ARN of a managed policy, like arn:aws:iam::123456789012:policy/boundary
     Description: >-
       The permissions boundary that your account demands of all roles. This role then has it, and the functions have it in
-      place of the one below.
+      place of the one below. It must allow everything that this role and the functions need.
 
 Conditions:
   HasInstanceRole: !Not [!Equals [!Ref InstanceRoleArn, '']]
@@ -129,7 +129,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '29'}
+        - {Key: 'etcd-resize:revision', Value: '30'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
         - {Key: 'etcd-resize:prefix', Value: !Ref Prefix}

@@ -23,6 +23,7 @@ from scripts.service_role.statements import (
     build_permissions_boundary_statements,
     build_service_role_statements,
 )
+from tests.support.stacks.policy_evaluation import ACCOUNT, is_allowed, resolve_template
 
 TEMPLATES = service_role.load_cluster_templates()
 ROLE_TEMPLATE_TEXT = service_role.ROLE_TEMPLATE_FILE.read_text(encoding="utf-8")
@@ -309,6 +310,13 @@ def test_role_can_encrypt_volumes_with_a_key_of_the_user(role: str) -> None:
     assert {"kms:ReEncrypt*", *(f"kms:{action}" for action in needed)} <= _get_allowed_actions(
         "Cluster", role=role
     )
+
+
+def test_default_role_can_tag_a_new_key_but_no_key_with_an_alias() -> None:
+    statements = resolve_template("role.yaml", {}).evaluate(_get_policy_statements("Cluster"))
+    assert is_allowed(statements, "kms:TagResource", "*")
+    key = f"arn:aws:kms:eu-west-1:{ACCOUNT}:key/1234abcd-12ab"
+    assert not is_allowed(statements, "kms:TagResource", key, {"kms:ResourceAliases": ["alias/billing"]})
 
 
 @for_both_roles
