@@ -38,6 +38,7 @@ from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
 from playground.server import (
     alarms,
+    denials,
     ec2,
     eventual_consistency,
     hooks,
@@ -104,6 +105,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.enforce_kms_key_state()
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
+    denials.install_injected_denials(control_dir)
     iam_tags.patch_responses_to_escape_tags()
     omissions.patch_responses_to_omit_empty_fields(control_dir)
     eventual_consistency.install_eventual_consistency(control_dir)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
-from playground.server import parts
+from playground.server import denials, parts
 from playground.server.stack import Record
 
 BOUNDARY_PROPERTY = "PermissionsBoundary"
@@ -110,17 +110,21 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
     A role that does not exist has no permissions.
     """
     evaluator, account = parts.iam_evaluator, parts.get_account_id()
-    principal = f"arn:aws:sts::{account}:assumed-role/{session.role_name}/session"
+    session_name = session.function_arn.rpartition(":")[2] or "session"
+    principal = f"arn:aws:sts::{account}:assumed-role/{session.role_name}/{session_name}"
+    injected = denials.read_injected_denials_of_role(session.role_name)
     policies = evaluator._gather_role_policies(session.role_name, account)
     boundaries = evaluator._permissions_boundary(parts.iam._roles, session.role_name, account)
     session_context = {"aws:ViaAWSService": "false", "lambda:SourceFunctionArn": session.function_arn or None}
     for permission in permissions:
         action, resource = permission.action, permission.resource
+        if action in injected:
+            return denials.format_denial(principal, action, resource, injected[action])
         context = {key.lower(): value for key, value in {**session_context, **permission.context}.items()}
         request = evaluator.EvalContext(
             principal, "AssumedRole", account, action, resource, parts.get_region(), service_context=context
         )
-        results = {"permissions boundary": evaluator.evaluate(request, *boundaries)} if boundaries else {}
+        results = {denials.BOUNDARY_POLICY: evaluator.evaluate(request, *boundaries)} if boundaries else {}
         result = evaluator.evaluate(request, policies)
         if action.startswith("kms:") and (key := parts.kms._resolve_key(resource)):
             results["resource-based policy"] = evaluator.evaluate_resource_policy(key["Policy"], request)
@@ -131,11 +135,10 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
             verdict = evaluate_resource_policy(policy, request, session.role_name)
             if owner != account or verdict.decision == "Deny":
                 results["resource-based policy"] = verdict
-        results["identity-based policy"] = result
-        for policy_type, result in results.items():
-            if result.decision != "Allow":
-                reason = _explain_denial(action, policy_type, is_explicit=result.decision == "Deny")
-                return f"User: {principal} is not authorized to perform: {action} on resource: {resource} {reason}"
+        results[denials.IDENTITY_POLICY] = result
+        decisions = {policy_type: result.decision for policy_type, result in results.items()}
+        if explanation := denials.explain_decisions(action, decisions):
+            return denials.format_denial(principal, action, resource, explanation)
     return ""
 
 
@@ -155,11 +158,3 @@ def evaluate_resource_policy(policy: str, request: Any, role_name: str) -> Any:
     return parts.iam_evaluator.evaluate_resource_policy(
         policy, replace(request, principal_arn=role_arn, secure_transport=True)
     )
-
-
-def _explain_denial(action: str, policy_type: str, *, is_explicit: bool) -> str:
-    """Return the end of IAM's error message, which names the type of the policy that denies an action."""
-    if not is_explicit:
-        return f"because no {policy_type} allows the {action} action"
-    article = "an" if policy_type.startswith("identity") else "a"
-    return f"with an explicit deny in {article} {policy_type}"

@@ -13,6 +13,10 @@ under test. The following files can also be in `control/<stack>/`, where they ap
     time-out            The waiting event fails as if its ServiceTimeout had passed, and the file is deleted.
     scheduled-events    Each line has an instance ID, an event code such as `instance-retirement`, and a time.
 
+The file `denied` can only be in `control/<stack>/`. Each line has a caller, an action that AWS denies to it, and a type
+of policy, as in `Provider kms:Decrypt service control policy`. The caller is the logical ID of a function's role
+without `Role`, or `CloudFormation` for the service role.
+
 The following files apply to the whole account:
 
     zones               The number of availability zones. The default is 3.
@@ -74,7 +78,7 @@ class ControlFiles:
         The file can exist both for the whole account and for this stack. The account's lines come first. A file
         that does not exist contributes no lines.
         """
-        return [line for file in self._find_files(name) for line in _read_if_exists(file).splitlines()]
+        return [line for file in self._find_files(name) for line in read_if_exists(file).splitlines()]
 
     def delete_if_exists(self, name: str) -> bool:
         """Delete a control file, and return whether it existed.
@@ -90,8 +94,9 @@ class ControlFiles:
         return [file for folder in self._folders if (file := folder / name).is_file()]
 
 
-def _read_if_exists(file: Path) -> str:
+def read_if_exists(file: Path) -> str:
+    """Return the text of a control file, or an empty string if it does not exist."""
     try:
         return file.read_text(encoding="utf-8")
-    except FileNotFoundError:  # The file has just been deleted.
+    except FileNotFoundError:
         return ""

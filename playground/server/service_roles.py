@@ -20,7 +20,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from playground.server import authorization, parts
+from playground.server import authorization, denials, parts
 from playground.server.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
 from playground.server.stack import Record
 
@@ -92,10 +92,10 @@ def find_resource_permission_error(
 ) -> str:
     """Return the error message if CloudFormation lacks permission to create, update or delete a resource.
 
-    Return an empty string if the operation is allowed. If the stack has a service role, the role's policies are
-    evaluated. Otherwise, the operation is allowed until the caller's session expires. ``names`` contains the
-    resource's string properties, its ``name``, its tags as condition keys, the policy of a KMS key, and the
-    ``upload`` that the operation reads from S3.
+    Return an empty string if the operation is allowed. If the stack has a service role, the role's policies and its
+    permissions boundary are evaluated. Otherwise, the operation is allowed until the caller's session expires.
+    ``names`` contains the resource's string properties, its ``name``, its tags as condition keys, the policy of a KMS
+    key, and the ``upload`` that the operation reads from S3.
     """
     root_stack = _find_stack_record(str(stack.get("RootId", stack["StackId"]))) or stack
     service = resource_type.split("::")[1] if resource_type.startswith("AWS::") else "Lambda"
@@ -105,6 +105,8 @@ def find_resource_permission_error(
     role, account = root_stack[ROLE_ARN_KEY].rpartition("/")[2], parts.get_account_id()
     evaluator = parts.iam_evaluator
     policies = evaluator._gather_role_policies(role, account)
+    boundaries = evaluator._permissions_boundary(parts.iam._roles, role, account)
+    injected = denials.read_injected_denials(root_stack["StackName"], denials.SERVICE_ROLE_CALLER)
     principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
     context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
     context |= {key.lower(): value for key, value in names.items() if key.startswith("aws:ResourceTag/")}
@@ -129,14 +131,28 @@ def find_resource_permission_error(
         decision = evaluator.evaluate(call, policies).decision
         if decision == "ImplicitDeny" and "KeyPolicy" in names and action != "kms:CreateKey":
             decision = _evaluate_key_policy_without_delegation(names, call, role)
-        if decision != "Allow" and action == READ_UPLOAD_ACTION:
-            return _format_upload_denial(resource_type, names["upload"])
-        if decision != "Allow":
-            return (
-                f"User: {principal_arn} is not authorized to perform: {action} on resource: {resource} because no"
-                f" identity-based policy allows the {action} action (Service: {service}, Status Code: 403)"
-            )
+        decisions = {
+            denials.BOUNDARY_POLICY: evaluator.evaluate(call, *boundaries).decision
+            if boundaries
+            else "Allow",
+            denials.IDENTITY_POLICY: decision,
+        }
+        if explanation := injected.get(action) or denials.explain_decisions(action, decisions):
+            if action == READ_UPLOAD_ACTION:
+                return _format_upload_denial(resource_type, names["upload"])
+            message = denials.format_denial(principal_arn, action, resource, explanation)
+            return _format_handler_denial(resource_type, f"{message} (Service: {service}, Status Code: 403)")
     return ""
+
+
+def _format_handler_denial(resource_type: str, message: str) -> str:
+    """Return the reason of a resource's event. CloudFormation quotes the message of a resource handler."""
+    if resource_type == NESTED_STACK_TYPE or not resource_type.startswith("AWS::"):
+        return message
+    return (
+        f'Resource handler returned message: "{message}"'
+        f" (RequestToken: {parts.new_uuid()}, HandlerErrorCode: AccessDenied)"
+    )
 
 
 def _format_upload_denial(resource_type: str, upload: str) -> str:

@@ -745,6 +745,16 @@ def test_a_service_role_without_a_permission_makes_the_resource_fail(cloud: Stac
     )
     cloud.delete("lacking")
 
+    iam.delete_role_policy(RoleName="lacking", PolicyName="less")
+    allowed = {"Effect": "Allow", "NotAction": "logs:PutRetentionPolicy", "Resource": "*"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [allowed]})
+    boundary = iam.create_policy(PolicyName="lacking", PolicyDocument=policy)["Policy"]["Arn"]
+    iam.put_role_permissions_boundary(RoleName="lacking", PermissionsBoundary=boundary)
+    cloud.cloudformation.create_stack(StackName="lacking", TemplateBody=template, RoleARN=role)
+    assert cloud.playground.wait_for_stack_operation("lacking") == "ROLLBACK_COMPLETE"
+    assert "no permissions boundary allows" in cloud.playground.get_failure_reason("lacking")
+    cloud.delete("lacking")
+
 
 @pytest.mark.parametrize(
     ("size", "reason"),
