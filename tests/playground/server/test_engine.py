@@ -863,4 +863,4 @@ def _fails_without_permission(
     reason = cloud.playground.get_failure_reason(name)
     iam.delete_role_policy(RoleName=name, PolicyName="less")
     cloud.delete(name)
-    return f"is not authorized to perform: {action} on resource:" in reason
+    return f"is not authorized to perform: {action} " in reason

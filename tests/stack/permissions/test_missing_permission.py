@@ -1,0 +1,126 @@
+"""Follow the pages on a missing permission and on a user's own boundary, until a cluster runs."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from textwrap import dedent, indent
+
+import pytest
+
+from etcd_resize_cli.release_files import load_template
+from playground.client.local import Playground
+from playground.host.tools import ROOT, find_aws_cli
+from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
+from tests.support.checkout.shared_build import install_shared_build
+from tests.support.checkout.user_computer import UserComputer
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
+
+pytestmark = [pytest.mark.long, pytest.mark.stack]
+
+SERVICE_ROLE_ACTION, FUNCTION_ACTION = "logs:PutRetentionPolicy", "ec2:DescribeVpcEndpoints"
+"""The actions of the page's examples."""
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    """Yield the stack ``etcd`` in a new account, because these tests change the default service role."""
+    with Playground(
+        tmp_path / "cloud", network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
+    ) as playground:
+        playground.delete_s3_endpoint()
+        yield World(playground, "etcd")
+
+
+def format_creation_command(world: World) -> str:
+    version = world.playground.get_required_parameters()["EtcdVersion"]
+    return f"etcd-resize deploy --yes ClusterSize=1 StabilizationSeconds=0 EtcdVersion={version}"
+
+
+def edit_resource(template: Path, resource: str, old: str, new: str) -> None:
+    """Replace the first occurrence of a text in one resource of a template."""
+    before, heading, rest = template.read_text(encoding="utf-8").partition(f"\n  {resource}:\n")
+    assert old in re.split(r"\n  \w", rest)[0]
+    template.write_text(before + heading + rest.replace(old, new, 1), encoding="utf-8")
+
+
+def test_page_grants_one_action_to_the_service_role_and_one_to_a_function(
+    world: World, tmp_path: Path
+) -> None:
+    blocks = read_command_blocks("docs/incidents/missing-permission.md")
+    (why,), (deploy,) = blocks["A permission is missing"], blocks["Try again"]
+    (grant_to_service_role,) = blocks["Grant an action to the service role"]
+    ((install, update_role),) = blocks["Grant an action to a function"]
+    page = (ROOT / "docs/incidents/missing-permission.md").read_text(encoding="utf-8")
+    (statement,) = map(dedent, re.findall(r"```yaml\n(.*?) *```", page, re.DOTALL))
+    computer, clone = UserComputer(tmp_path / "computer"), OriginRepository(tmp_path / "clone").folder
+    iam = world.playground.client("iam")
+
+    def run(*lines: str) -> str:
+        return computer.run(
+            "\n".join((f"cd {shlex.quote(str(clone))}", *lines)), world.playground.aws_variables
+        )
+
+    def is_granted_by_boundary() -> bool:
+        policy = iam.get_policy(PolicyArn="arn:aws:iam::000000000000:policy/etcd-resize-functions")["Policy"]
+        version = iam.get_policy_version(PolicyArn=policy["Arn"], VersionId=policy["DefaultVersionId"])
+        return FUNCTION_ACTION in str(version)
+
+    edit_resource(clone / "role.yaml", "Functions", f"{SERVICE_ROLE_ACTION},", "")
+    edit_resource(clone / "role.yaml", "Boundary", f"{FUNCTION_ACTION},", "")
+    edit_resource(clone / "template.yaml", "NetworkRole", f", {FUNCTION_ACTION}", "")
+    computer.add_program(find_aws_cli())
+    run("pip install .", "etcd-resize role", f"! {format_creation_command(world)}")
+    assert f"AWSCloudFormation is not authorized to perform: {SERVICE_ROLE_ACTION}" in run(*why)
+
+    run(*grant_to_service_role, f"! {deploy[0]}")
+    explanation = run(*why)
+    assert FUNCTION_ACTION in explanation
+    assert "etcd-NetworkRole-" in explanation
+
+    for template, resource, depth in (("template.yaml", "NetworkRole", 12), ("role.yaml", "Boundary", 8)):
+        key = f"\n{' ' * depth}Statement:\n"
+        edit_resource(clone / template, resource, key, key + indent(statement, " " * (depth + 2)))
+    run(install, "etcd-resize role")
+    assert not is_granted_by_boundary(), "an equal revision is skipped"
+    run(update_role)
+    assert is_granted_by_boundary()
+    run(*deploy)
+    assert world.status == "CREATE_COMPLETE"
+    world.wait_for_healthy_voters(1)
+
+
+def test_own_boundary_must_also_allow_what_the_service_role_needs(
+    world: World, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    commands = read_commands_inline("docs/reference/security.md", "etcd-resize role PermissionsBoundary=…")
+    resources, iam = load_template("role.yaml")["Resources"], world.playground.client("iam")
+
+    def allow_services_of(*names: str) -> str:
+        services = set(re.findall(r'"(\w+):[A-Z]', json.dumps([resources[name] for name in names])))
+        actions = [f"{service}:*" for service in sorted(services - {"aws"})]
+        statement = {"Effect": "Allow", "Action": actions, "Resource": "*"}
+        return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+    install_shared_build(world.playground, tmp_path_factory)
+    desk = DocShell(world, tmp_path / "desk")
+    boundary = iam.create_policy(PolicyName="company", PolicyDocument=allow_services_of("Boundary"))[
+        "Policy"
+    ]["Arn"]
+    desk.run_commands(commands, {"…": boundary})
+    assert "no permissions boundary allows the iam:" in desk.run_verbatim(
+        [f"! {format_creation_command(world)}"]
+    )
+
+    document = allow_services_of("Boundary", "Role", "Cluster", "Functions")
+    iam.create_policy_version(PolicyArn=boundary, PolicyDocument=document, SetAsDefault=True)
+    desk.run_verbatim([format_creation_command(world)])
+    assert world.playground.get_stack_parameters("etcd")["PermissionsBoundary"] == boundary
+    world.wait_for_healthy_voters(1)
