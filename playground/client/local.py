@@ -153,7 +153,7 @@ class Playground(Account):
 
         The process inherits the file descriptors in ``inherited_fds``, and accepts connections on ``listener_fd``.
         """
-        for leftover in ("machines", "cloud", "logs", "control"):
+        for leftover in ("machines", "cloud", "logs", "control", "installed"):
             shutil.rmtree(self.directory / leftover, ignore_errors=True)
         for folder in ("machines", "cloud/tmp", "logs", "control"):
             (self.directory / folder).mkdir(parents=True)

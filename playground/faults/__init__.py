@@ -10,6 +10,7 @@
     runner.py            runs the faults, two at a time
     report.py            prints the results and writes result.json
     histories/           combines the same faults and checks with random sequences of updates
+    denials/             generates faults that deny each call of the functions once
     inside/              is loaded into the function's process, to kill it and to break its calls to AWS
 
 None of this code is shipped, and nothing in `functions/` depends on it.

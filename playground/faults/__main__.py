@@ -14,6 +14,7 @@ from playground.client import commands
 from playground.faults import registry, report
 from playground.faults.fault_playground import FaultPlayground
 from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows import denials
 from playground.faults.runner import FaultRunner
 from playground.host import tools
 
@@ -78,7 +79,17 @@ def run_selected_faults(options: argparse.Namespace, console: Console) -> int:
         cloud.build()
         cloud.package()
         with ResponseMailbox(cloud.certificate_path) as mailbox:
-            rows = FaultRunner(cloud, mailbox, report_result).run_faults(faults, options.side_by_side)
+            run_faults = partial(
+                FaultRunner(cloud, mailbox, report_result).run_faults, workers=options.side_by_side
+            )
+            # The denials run last, because the commands of other faults would adopt their service role.
+            rows = run_faults([fault for fault in faults if fault.group != denials.GROUP])
+            rows += run_faults([fault for fault in faults if fault.group == denials.GROUP])
+            generated = registry.select_generated_faults(
+                (name for row in rows for name in row.generated), options.only
+            )
+            faults += generated
+            rows += run_faults(generated)
     seconds = time.monotonic() - started_at
     save_results(rows)
     console.print(report.render_table(rows))

@@ -17,7 +17,8 @@ class Fault:
     `invariants.py` and `names.py` check what must hold after every fault.
 
     - ``cause`` describes the fault, and ``after`` describes the expected outcome.
-    - ``size`` is the number of members before the fault.
+    - ``size`` is the number of members before the fault. If it is 0, the fault itself creates the
+      stack, and starts the world's ``write_stream``.
     - ``next_size`` is the size of the follow-up resize, which must succeed once nothing is broken.
     - ``outage`` means that etcd rejects writes for a while. Writes may then fail, but none may be lost.
     - ``ends_deleted`` means that the fault deletes the stack.

@@ -180,6 +180,10 @@ PROMISES = (
         "If a restore fails before it has replaced any data, the old cluster serves again.",
         ("a restore ",),
     ),
+    Promise(
+        "If AWS denies one action, the operation succeeds, or it fails with the cause, and the advice leads out.",
+        ("denied ",),
+    ),
 )
 
 
@@ -279,14 +283,19 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
     return f"{held}/{len(rows_of_promise)}{write_problems}"
 
 
+def _covers_all_faults(rows: Sequence[dict[str, Any]]) -> bool:
+    """Return whether these are the results of exactly the listed faults and the faults that they have generated."""
+    generated = {name for row in rows for name in row.get("generated", ())}
+    return {row["name"] for row in rows} == {fault.name for fault in registry.FAULTS} | generated
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Write the results of the fault scenarios into the page, or return 1 if any result is missing."""
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
     files = parser.parse_args(arguments).results
     results = merge_results_by_version([json.loads(file.read_text(encoding="utf-8")) for file in files])
-    names = {fault.name for fault in registry.FAULTS}
-    if any({row["name"] for row in run["faults"]} != names for run in results):
+    if not all(_covers_all_faults(run["faults"]) for run in results):
         print("The results do not cover all faults: run make faults.", file=sys.stderr)
         return 1
     before, _, rest = PAGE_PATH.read_text(encoding="utf-8").partition(BEGIN_MARKER)

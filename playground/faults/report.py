@@ -29,6 +29,8 @@ class FaultResult:
     end_state: str = ""
     sentence: str = ""
     problems: tuple[str, ...] = ()
+    generated: tuple[str, ...] = ()
+    """The names of the faults that this one has generated."""
 
     @property
     def verdict(self) -> str:

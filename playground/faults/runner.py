@@ -132,7 +132,8 @@ class FaultRunner:
             self._stacks_created += 1
             created = FaultWorld(self.cloud, f"f{self._stacks_created}")
         version = {"EtcdVersion": self.cloud.format_etcd_version_parameter(fault.etcd)} if fault.etcd else {}
-        created.resize(fault.size, Tls=fault.tls, **version)
+        if fault.size:
+            created.resize(fault.size, Tls=fault.tls, **version)
         return created
 
     def _run_fault_under_load(self, fault: Fault, world: FaultWorld) -> FaultResult:
@@ -141,14 +142,15 @@ class FaultRunner:
         world.problems = []
         started_at = time.monotonic()
         run = f"{world.stack}-{abs(hash(fault.name)) % 10**8}"
-        stream = WriteStream(
+        stream = world.write_stream = WriteStream(
             lambda: world.endpoints, world.client_bundle, run, WriterTiming(pause=WRITE_PAUSE_SECONDS)
         )
         world.observations = stream.observer.history
         try:
-            stream.start()
+            if fault.size:
+                stream.start()
             fault.run(world, self.mailbox)
-            state, failure_reason = world.status, world.failure_reason
+            state, failure_reason = world.outcome or (world.status, world.failure_reason)
             lost_writes = self._verify_recovery_and_find_lost_writes(fault, world, stream)
         finally:
             stream.close()
@@ -170,6 +172,7 @@ class FaultRunner:
             end_state=state,
             sentence=failure_reason,
             problems=tuple(world.problems),
+            generated=world.generated_faults,
         )
 
     def _verify_recovery_and_find_lost_writes(
@@ -186,7 +189,7 @@ class FaultRunner:
             world.expect_stack_status("DELETE_COMPLETE")
             world.problems += names.find_name_violations(world, fault.name_exemption)
             stream.stop()
-            return []
+            return world.lost_writes
         checks.check_members_and_machines(world)
         checks.check_names(world, fault.name_exemption)
         checks.check_past_events(world, pauses=fault.pauses)

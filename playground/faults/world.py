@@ -24,6 +24,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load import client_bundle
 from playground.load.observer import Observation
 from playground.load.world import SHORT_TIMEOUT_PARAMETERS, Record, World
+from playground.load.write_stream import WriteStream
 from playground.machines import machines, network
 from playground.machines.machines import Machine
 
@@ -48,6 +49,16 @@ class FaultWorld(World):
         """The client URLs of the existing cluster that the stack joins, if any."""
         self.observations: Sequence[Observation] = ()
         """The views of the cluster during the fault. Consecutive polls with the same result share one entry."""
+        self.write_stream: WriteStream
+        """The client that writes during the current fault. The runner sets it."""
+        self.lost_writes: list[int] = []
+        """The numbers of the lost writes, if the fault deletes the stack and therefore checks them itself."""
+        self.outcome: tuple[str, str] | None = None
+        """The stack's status and failure reason to report, if the fault goes on to delete the stack."""
+        self.generated_faults: tuple[str, ...] = ()
+        """The names of the faults that the current one has generated."""
+        self.shell_options: tuple[str, ...] = ()
+        """The arguments of ``env`` that set the folder and the variables for ``run_shell_line``."""
         self._own_zone_id = ""
         self.control_directory.mkdir(parents=True, exist_ok=True)
         self.reset_control_files()
@@ -118,7 +129,7 @@ class FaultWorld(World):
         The commands and their output are appended to the file ``logs/<stack>-commands.log`` in the playground.
         """
         result = self.playground.run_command(
-            *("env", f"XDG_CONFIG_HOME={self.playground.directory}", "sh", "-c", line),
+            *("env", *self.shell_options, f"XDG_CONFIG_HOME={self.playground.directory}", "sh", "-c", line),
             timeout=COMMAND_TIMEOUT_SECONDS,
             check=False,
             answers=f"{self.stack}\n" * MAX_QUESTION_COUNT,

@@ -30,7 +30,7 @@ class WriteStream:
         self.observer = Observer(seeds, client_bundle, poll_interval=POLL_INTERVAL_SECONDS)
         self._get_names: Callable[[], Sequence[str]] = tuple
         self._writer = Writer(self._connections, self._get_write_endpoints, KeySequence(run), timing=timing)
-        self.ledger = self._writer.ledger
+        self.ledger, self.keys = self._writer.ledger, self._writer.keys
 
     def write_through_names(self, get_names: Callable[[], Sequence[str]], name_server: str) -> None:
         """Make the writer use only the URLs that ``get_names`` returns, for as long as it returns any."""
@@ -62,7 +62,7 @@ class WriteStream:
         """
         numbers = [*self.ledger.acked_numbers]
         urls = select_write_endpoints(self.observer.poll_cluster())
-        return find_lost_writes(self._connections, urls, self._writer.keys, numbers)
+        return find_lost_writes(self._connections, urls, self.keys, numbers)
 
     def close(self) -> None:
         """Stop writing, and close the connections."""

@@ -17,14 +17,16 @@ pytestmark = pytest.mark.stack
 
 SAMPLE_FAULTS = (
     "killed after-add in 1 → 2, and is run again",
+    "denied ec2:ModifyInstanceAttribute to Provider in a creation by the role",
     "cancelled before-promote in a replacement",
     "answer lost in 1 → 2",
     "the one that leaves dies before-remove in 3 → 2",
     "the instance cannot install etcd",
     "EC2 refuses the protection",
     "certificates are renewed ten times",
+    "denied nothing",
 )
-CI_FAULT_COUNT = 1
+CI_FAULT_COUNT = 2
 """The number of faults, counted from the first, that run in CI."""
 
 

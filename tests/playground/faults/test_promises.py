@@ -72,3 +72,6 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     assert f"Known to be flaky: `{rows[0]['name']}`." in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
+    rows[-1]["generated"] = ["denied a call that has no result"]
+    second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": rows}))
+    assert promises.main([str(second)]) == 1

@@ -67,7 +67,7 @@ def test_faults_have_unique_names_and_valid_sizes() -> None:
     names = [fault.name for fault in registry.FAULTS]
     assert len(set(names)) == len(names)
     for fault in registry.FAULTS:
-        assert 1 <= fault.size <= 7, fault.name
+        assert 1 <= fault.size <= 7 or (fault.size == 0 and fault.alone and fault.ends_deleted), fault.name
         assert fault.ends_deleted or 1 <= fault.next_size <= 7, fault.name
 
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from playground.client.installed_cli import install_cli
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 from scripts.release import read_version
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.checkout.installed_cli import install_cli
 from tests.support.checkout.shared_build import install_shared_build
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd

@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
+from playground.client.installed_cli import install_cli
 from playground.host import tools
 from playground.host.tools import ROOT, find_etcd
 from playground.load.world import World
 from tests.support.checkout.git_origin import OriginRepository
-from tests.support.checkout.installed_cli import install_cli
 from tests.support.stacks.permissions import sign_in_as_operator
 
 PLACEHOLDER_PATTERN = re.compile(r"…|<[A-Za-z]+>|0123456789abcdef0")
