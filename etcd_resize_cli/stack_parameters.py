@@ -46,6 +46,7 @@ class StackParameters(Mapping[str, str]):
     etcd_options = _TextParameter("EtcdOptions")
     etcd_password_secret = _TextParameter("EtcdPasswordSecret")
     etcd_release = _TextParameter("EtcdRelease")
+    etcd_user = _TextParameter("EtcdUser")
     etcd_version = _TextParameter("EtcdVersion")
     existing_endpoints = _TextParameter("ExistingEndpoints")
     existing_tls_bucket_key = _TextParameter("ExistingTlsBucketKey")

@@ -12,19 +12,27 @@ from pathlib import Path
 
 from etcd_resize.model import maintenance_operations as operations
 from etcd_resize.model.text import escape_text, format_command, format_name
+from etcd_resize.planning.users import ROOT_ACCESS, get_reserved_user_names
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import Secret
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
     " clients can also connect without one."
+)
+NO_ADMINISTRATOR_WARNING = (
+    "Warning: etcd has no administrator besides the users that the stack manages. If the stack's functions are deleted"
+    " or locked out, you need one to save a snapshot or to repair their login, and can no longer add it. Add one now,"
+    " and keep its password:\n  etcd-resize user add NAME --root"
 )
 OLD_PATRONI_WARNING = (
     "If Patroni uses this cluster, first upgrade it to 3.3.9, 4.0.8, 4.1.1 or a later release of its series. Older"
@@ -117,7 +125,12 @@ def _add_user_with_certificate(
 def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:
     """Create the user in etcd, and return notes about its permissions."""
     prefix, root = ("", "yes") if user.is_root else (user.prefix, "")
-    response = send_request(account, stack, operations.AddUser(user.name, password, prefix, root))
+    note = (
+        f"The user {format_name(user.name)} may have been added, but its settings have not been printed. If"
+        " etcd-resize user list shows it as a new user, remove it, and add it again."
+    )
+    with report_if_interrupted(note):
+        response = send_request(account, stack, operations.AddUser(user.name, password, prefix, root))
     notes = [f"{user.name} can read and write {user.prefix or 'everything'}."]
     if response["Others"]:
         notes.append(f"These users can read or write there, too: {escape_text(response['Others'])}.")
@@ -132,6 +145,10 @@ def remove_user(account: Account, stack: Stack, name: str) -> None:
     """Remove a user from etcd. Its keys stay."""
     send_request(account, stack, operations.RemoveUser(name))
     print(f"The user {name} is removed, and can no longer read or write.")
+    with denials.skip_on_error("check that an administrator remains", CommandError):
+        response = send_request(account, stack, operations.ListUsers())
+        if response["Authentication"] == "enabled":
+            _warn_if_no_administrator(account, stack, response)
 
 
 def print_users(account: Account, stack: Stack) -> None:
@@ -143,6 +160,24 @@ def print_users(account: Account, stack: Stack) -> None:
         AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",
     ]
     print(*filter(None, notes), sep="\n", file=sys.stderr)
+    if response["Authentication"] == "enabled":
+        _warn_if_no_administrator(account, stack, response)
+
+
+def _warn_if_no_administrator(account: Account, stack: Stack, listing: operations.UserListing) -> None:
+    """Print a warning unless etcd has a user with the root role whose password an operator can have.
+
+    The stack discards the passwords of ``root`` and of the users for Kubernetes. The functions' user does not count
+    either, because an administrator is needed when that login fails.
+    """
+    administrators = {name for name, access in listing["Users"].items() if access == ROOT_ACCESS}
+    administrators -= get_reserved_user_names(stack.cluster_name, stack.parameters.etcd_user)
+    if administrators and stack.parameters.has_tls:
+        with denials.skip_on_error("tell the administrators from the users for Kubernetes", CommandError):
+            certificates = Application(account, stack, "").list_certificates()
+            administrators -= {certificate.name for certificate in certificates if certificate.kubernetes}
+    if not administrators:
+        print(NO_ADMINISTRATOR_WARNING, file=sys.stderr, flush=True)
 
 
 def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str:
@@ -166,6 +201,7 @@ def confirm_and_enable_or_disable_auth(
             OLD_PATRONI_WARNING,
         ]
         print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
+        _warn_if_no_administrator(account, stack, response)
     else:
         print("After this, each client can read and write all keys, also without a user.")
     if not confirmed:

@@ -122,7 +122,8 @@ class ClusterConnection:
             return Credentials(*local_bundle)
         raise CommandError(
             "the bucket has no certificate that the members accept. Log in to the instance of a member, as"
-            " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root,"
+            " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root"
+            " (if etcd asks for a user that you lack, rescue the data from the disk as that page says),"
             " and copy this file into a bucket"
         )
 

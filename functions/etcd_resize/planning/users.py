@@ -29,6 +29,8 @@ AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
 ROOT = "root"
 """The name of the role that has all permissions, and of the user that etcd requires before it enables
 authentication."""
+ROOT_ACCESS = "everything (role root)"
+"""The value with which every release lists a user that has the root role."""
 RESERVED_PREFIX = "/etcd-resize/"
 """The prefix of the functions' own keys."""
 USER_NAME_PATTERN = re.compile(r"[A-Za-z0-9._@-]{1,64}")
@@ -50,7 +52,7 @@ class UserAccount:
     def access_description(self) -> str:
         """Return a description of the keys that the user can read or write."""
         if ROOT in self.roles:
-            return "everything (role root)"
+            return ROOT_ACCESS
         return ", ".join(_format_key_range(*key_range) for key_range in self.ranges) or "nothing"
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import yaml
 
 from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import SecretVersion
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import user as user_command
@@ -98,3 +101,28 @@ def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
     assert "aws --region eu-west-1 secretsmanager get-secret-value --secret-id db " in printed.err
     assert main(["user", "add", "taken", "--prefix", "/x/", "--secret", "other"]) == 1
     assert [*manager.secrets] == ["db"]
+
+
+@pytest.mark.usefixtures("manager")
+@pytest.mark.parametrize("action", ["enable-auth --yes", "list", "remove former-admin"])
+@pytest.mark.parametrize(
+    "root_users", [[], ["root", "etcd-resize", "resizer", "k8s"], ["root", "k8s", "admin"]]
+)
+def test_missing_administrator_causes_a_warning_but_no_failure(
+    action: str, root_users: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    users = {"orders": "/orders/", **dict.fromkeys(root_users, "everything (role root)")}
+    listing = {"Authentication": "enabled", "Users": users, "Unowned": []}
+    certificates = [SimpleNamespace(name=name, kubernetes=name == "k8s") for name in ("k8s", "admin")]
+    monkeypatch.setattr(
+        "etcd_resize_cli.cloud.stacks.invoke_function",
+        lambda *arguments, **_: {} if arguments[3].get("user") else listing,
+    )
+    monkeypatch.setattr(Application, "list_certificates", lambda _: certificates)
+    monkeypatch.setattr(
+        user_command, "get_cluster_stack", lambda *_: replace(STACK, parameters={"EtcdUser": "resizer"})
+    )
+    assert main(["user", *action.split()]) == 0
+    assert ("\n  etcd-resize user add NAME --root\n" in capsys.readouterr().err) == (
+        "admin" not in root_users
+    )

@@ -109,7 +109,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
 ) -> None:
     """With TLS, the functions log in with their certificate."""
     (setup_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
-    add_user_commands, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")[
+    add_user_commands, _, (add_admin, enable_auth_command) = read_command_blocks("docs/guides/etcd-auth.md")[
         "Enable authentication"
     ]
     (manage_users_commands,) = read_command_blocks("docs/guides/etcd-auth.md")["Manage users"]
@@ -119,10 +119,11 @@ def test_database_users_are_isolated_and_survive_a_restore(
     desk = DocShell(world, tmp_path)
     desk.run_and_keep_environment(setup_commands)
     password = parse_printed_password(desk.run_commands(add_user_commands))
-    listed, add_admin, remove = manage_users_commands
+    listed, remove = manage_users_commands
     admin = parse_printed_password(desk.run_commands([add_admin]))
     assert "Authentication is not enabled yet" in desk.run_commands([listed])
-    desk.run_commands(enable_auth_commands, answers="shared\n")
+    assert "no administrator" not in desk.run_commands([enable_auth_command], answers="shared\n")
+    desk.run_commands([f"ETCDCTL_USER=admin:{admin} etcdctl snapshot save rescued.db"])
     write = f"etcdctl --user orders:{password} put /service/orders/leader one"
     assert "OK" in desk.run_commands([write])
     assert "permission denied" in desk.run_commands([f"! {write.replace('/service/orders/', '/service/')}"])
@@ -222,12 +223,10 @@ def enable_auth(desk: DocShell) -> str:
     password.write_text(PASSWORD)
     desk.run_commands([keep, remove])
     desk.deploy(deploy_user_commands)
-    admin = parse_printed_password(desk.run_commands(["etcd-resize user add admin --root"]))
     assert "O = client" in desk.run_commands(
         check_certificate_commands, {"/etc/etcd-client/client.pem": '"$ETCDCTL_CERT"'}
     )
-    desk.run_commands(enable_auth_commands, answers="auth\n")
-    return admin
+    return parse_printed_password(desk.run_commands(enable_auth_commands, answers="auth\n"))
 
 
 def change_password(desk: DocShell, admin: str) -> None:

@@ -175,7 +175,7 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
     etcdctl stands in for kube-apiserver. One certificate is issued before authentication is enabled, and one
     afterwards.
     """
-    ((_,), (add_kubernetes_command,), (enable_auth_command,)) = read_command_blocks(
+    ((_,), (add_kubernetes_command,), (_, enable_auth_command)) = read_command_blocks(
         "docs/guides/etcd-auth.md"
     )["Enable authentication"]
     desk.run_and_keep_environment(
@@ -218,7 +218,7 @@ def test_application_with_a_secret_survives_a_ca_rotation(
     ((renew_leaked_command,), (revoke_leaked_command,)) = read_command_blocks("docs/incidents/leaked-key.md")[
         "An application's certificate has leaked"
     ]
-    ((add_user_command,), (_,), (_,)) = read_command_blocks("docs/guides/etcd-auth.md")[
+    ((add_user_command,), (_,), (_, _)) = read_command_blocks("docs/guides/etcd-auth.md")[
         "Enable authentication"
     ]
     if not shutil.which("jq"):
