@@ -17,6 +17,7 @@ from etcd_resize_cli.cloud.stacks import (
 )
 from etcd_resize_cli.deployment import preflight, release_template, service_roles
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.parameters import check_allowed_values
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
@@ -57,11 +58,13 @@ def choose_settings(
     options, vpc = stack.options if stack else {}, chosen.get("VpcId", "")
     tag_items = writer.format_tags({**parse_tags(options), **tags})
     role_arn, role_parameters = _choose_role(account, name, stack, echo)
+    if problem := _describe_invalid_values(chosen):
+        echo(f"Warning: sam deploy will fail until you correct {OVERRIDES_KEY}: {problem}")
     if stack:
         networks.refuse_vpc_change(stack.parameters, {"VpcId": vpc} if vpc else {})
         size, prefix = str(stack.parameters.size), roles.get_role_prefix(stack)
         parameters = {"ClusterSize": chosen.get("ClusterSize", size)}
-        if parameters["ClusterSize"] != size:
+        if parameters["ClusterSize"] != size and not problem:
             echo(f"The next sam deploy changes ClusterSize from {size} to {parameters['ClusterSize']}.")
     else:
         network, notes = networks.choose_network_parameters(account, vpc)
@@ -88,6 +91,16 @@ def choose_settings(
         OVERRIDES_KEY: values.format_overrides(parameters),
     }
     return {key: value for key, value in settings.items() if value not in ("", [])}
+
+
+def _describe_invalid_values(chosen: Mapping[str, str]) -> str:
+    """Return why the template would reject the parameters, or an empty string if no reason is known."""
+    try:
+        check_allowed_values(chosen, release_template.get_allowed_values())
+        release_template.check_characters(chosen)
+    except CommandError as error:
+        return str(error)
+    return ""
 
 
 def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]) -> Stack | None:

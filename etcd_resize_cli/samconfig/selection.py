@@ -12,12 +12,14 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import (
     DEFAULT_ENVIRONMENT,
+    OVERRIDES_KEY,
     Environment,
     find_default_file,
     read_environments,
@@ -154,6 +156,22 @@ def _describe_unsafe_settings(options: GlobalOptions, stack: str, region: str) -
                     f"Warning: {environment.describe_location('express')} makes CloudFormation continue before a"
                     " resource is ready, which the stack has not been tested with. Remove that setting."
                 )
+            if _pins_automatic_parameter(environment):
+                yield (
+                    f"Warning: {environment.describe_location(OVERRIDES_KEY)} pins {AUTOMATIC_REPLACEMENT_PARAMETER},"
+                    " which the stack changes by itself. sam deploy --guided saves every parameter there, by default"
+                    " with the template's value. Remove all but ClusterSize and those that you have chosen."
+                    " Parameters such as SnapshotRetentionDays may already have been reset: check them with"
+                    " etcd-resize status --parameters, and deploy your values again before S3 expires older snapshots."
+                )
+
+
+def _pins_automatic_parameter(environment: Environment) -> bool:
+    """Return whether the environment sets the parameter with which the stack replaces members."""
+    try:
+        return AUTOMATIC_REPLACEMENT_PARAMETER in environment.parse_overrides()
+    except CommandError:  # sam skips the text that it cannot parse, and still applies the rest.
+        return AUTOMATIC_REPLACEMENT_PARAMETER in environment.parse_setting(OVERRIDES_KEY, str)
 
 
 def _read_default_file() -> list[Environment]:

@@ -313,3 +313,33 @@ def test_new_environment_in_another_file_is_advised_with_that_file(run: Run) -> 
     )
     assert status == 0
     assert "add --config-file other.toml --config-env prod to each command" in output
+
+
+@pytest.mark.parametrize("unparsed_text", ["", " stray words"])
+@pytest.mark.parametrize("words", [(), ("--save",)])
+def test_file_of_a_guided_deployment_causes_a_warning_only_for_its_stack(
+    run: Run, file: Path, words: tuple[str, ...], unparsed_text: str
+) -> None:
+    overrides = f'ClusterSize="5" AutomaticReplacement="" SnapshotRetentionDays="14"{unparsed_text}'
+    file.write_text(f"{SHIPPED}parameter_overrides = '{overrides}'\n", encoding="utf-8")
+    status, _, notes = run(*words, stack=STACK)
+    assert (status, notes.count("--guided")) == (0, 1)
+    assert "SnapshotRetentionDays may already have been reset" in notes
+    assert "--guided" not in run("--stack", "other")[2]
+
+
+def test_saved_file_with_a_replacement_marker_causes_no_warning(run: Run, file: Path) -> None:
+    run("--save")
+    saved = file.read_text(encoding="utf-8")
+    file.write_text(saved.replace("ClusterSize=3", "ClusterSize=3 Replace1=green"), encoding="utf-8")
+    assert run("--save")[2] == ""
+
+
+@pytest.mark.parametrize("stack", [None, STACK])
+def test_invalid_size_causes_a_warning_instead_of_the_promise_of_a_resize(
+    run: Run, file: Path, stack: Stack | None
+) -> None:
+    file.write_text(f'{SHIPPED}parameter_overrides = "ClusterSize=five"\n', encoding="utf-8")
+    status, _, notes = run("--save", stack=stack)
+    assert (status, "changes ClusterSize" in notes) == (0, False)
+    assert "ClusterSize must be one of 1, 2, 3, 4, 5, 6, 7, and not 'five'" in notes
