@@ -15,6 +15,7 @@ from etcd_resize_cli.cloud.role_prefixes import find_prefix_error, list_possible
 from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.deployment import preflight, role_stacks
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import announce_risks
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_parameter_arguments, add_tag_option, add_yes_option
@@ -59,6 +60,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         )
     echo, prefix = partial(print, file=sys.stderr), _choose_prefix(account, name, arguments)
     if arguments.template:
+        if arguments.words or arguments.tag:
+            echo("Warning: the template lacks your parameters and tags. Set them when you deploy it.")
         print(role_stacks.render_role_template(prefix), end="")
     elif arguments.policy:
         _print_operator_policy(account, name, prefix, arguments.policy)
@@ -70,28 +73,45 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             ignore_unreadable_regions=arguments.ignore_unreadable_regions,
             global_options=read_global_options(arguments).format_target(),
         )
+        echo(f"The service role {roles.format_role_name(prefix)} is deleted.")
     else:
-        if not (prefix or roles.find_service_role(account)):
-            _announce_default_role(roles.try_list_role_prefixes(account), arguments)
-        role = role_stacks.create_or_update_role(account, arguments.words, echo, dict(arguments.tag), prefix)
-        for warning in preflight.collect_preflight_warnings(account, name, {}):
-            echo(warning)
-        sam_options = ["--role-arn", role.arn]
-        if prefix:
-            sam_options += [
-                "--no-resolve-s3",
-                "--s3-bucket",
-                uploads.ensure_upload_bucket(account, echo, prefix),
-            ]
-            echo(
-                f"New stacks whose names begin with {prefix} get this role. Print the current policy for their"
-                f" operators with one of {', '.join(GRANTS_BY_POLICY)}, like this:\n"
-                f"  {roles.ROLE_COMMAND} --prefix {prefix} --policy on-call"
-            )
-            for warning in role_stacks.list_isolation_warnings(account, role):
-                echo(warning)
-        print(*sam_options)
+        _deploy_role_and_print_sam_options(account, name, prefix, arguments)
     return 0
+
+
+def _deploy_role_and_print_sam_options(
+    account: Account, name: str, prefix: str, arguments: argparse.Namespace
+) -> None:
+    """Create or update the role, and print sam's options for it to stdout. All messages go to stderr."""
+    echo = partial(print, file=sys.stderr)
+    if not (prefix or roles.find_service_role(account)):
+        _announce_default_role(roles.try_list_role_prefixes(account), arguments)
+    with report_if_interrupted(
+        "The role may be incomplete, and has not been checked. In a minute, run this command again."
+    ):
+        role = role_stacks.create_or_update_role(account, arguments.words, echo, dict(arguments.tag), prefix)
+    for warning in preflight.collect_preflight_warnings(account, name, {}):
+        echo(warning)
+    sam_options = ["--role-arn", role.arn]
+    if prefix:
+        sam_options += [
+            "--no-resolve-s3",
+            "--s3-bucket",
+            uploads.ensure_upload_bucket(account, echo, prefix),
+        ]
+        echo(
+            f"New stacks whose names begin with {prefix} get this role. Print the current policy for their"
+            f" operators with one of {', '.join(GRANTS_BY_POLICY)}, like this:\n"
+            f"  {roles.ROLE_COMMAND} --prefix {prefix} --policy on-call"
+        )
+        for warning in role_stacks.list_isolation_warnings(account, role):
+            echo(warning)
+    if sys.stdout.isatty():
+        echo(
+            f"The service role {role.name} is ready, and etcd-resize finds it automatically. sam needs the following"
+            " options only if its samconfig file does not name the role:"
+        )
+    print(*sam_options)
 
 
 def _announce_default_role(prefixes: list[str], arguments: argparse.Namespace) -> None:

@@ -158,13 +158,13 @@ def _observe_until_healthy(
             if last_headline:
                 progress.print_new_steps(stack)
             return stack, verdict, failures
+        progress.print_new_steps(stack)  # The headline already shows the effect of these steps.
         headline = summary.format_health_headline(name, verdict)
         if headline != last_headline:
             print(
                 f"Waiting for up to {seconds_left:.0f} s more ({stack.status}). {headline}", file=sys.stderr
             )
         last_headline = headline
-        progress.print_new_steps(stack)
         time.sleep(min(WAIT_INTERVAL_SECONDS, seconds_left))
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import sys
 
 import pytest
 
+from etcd_resize_cli.diagnosis.progress import ProgressPrinter
 from etcd_resize_cli.subcommands import status
 from tests.support.fakes.account import ACCESS_DENIED, REPORT, FakeAccount
 
@@ -102,3 +104,17 @@ def test_advice_for_etcdctl_says_how_to_reach_the_cluster(
     )
     FakeAccount("orders").run_command("list", "--json")
     assert json.loads(capsys.readouterr().out)[0]["next"] == "etcd-resize --stack orders status"
+
+
+def test_wait_prints_a_step_before_the_headline_that_shows_its_effect(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def print_step_and_recover(*_: object) -> None:
+        sys.stderr.write("promote etcd-1\n")
+        monkeypatch.setitem(REPORT, "state", "healthy")
+
+    monkeypatch.setitem(REPORT, "state", "degraded")
+    monkeypatch.setattr(ProgressPrinter, "print_new_steps", print_step_and_recover)
+    monkeypatch.setattr(status, "WAIT_INTERVAL_SECONDS", 0.0)
+    assert FakeAccount("etcd").run_command("status", "--wait") == 0
+    assert capsys.readouterr().err.startswith("promote etcd-1\nWaiting for")
