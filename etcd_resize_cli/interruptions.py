@@ -15,6 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """The error codes with which AWS rejects expired credentials."""
+NOT_STARTED_NOTE = "The requested change has not started. To make it, run this command again."
 
 _active_notes: list[str] = []
 """The notes of all blocks that are running, beginning with those of the innermost block."""

@@ -32,6 +32,7 @@ from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, send_request
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 
 
 class Application:
@@ -253,7 +254,11 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     request = operations.RevokeCertificates(
         application.stack.state_prefix, name, old=only_old, disconnects=disconnect
     )
-    with console.status("sending the revocation list to the members"):
+    note = "No member has been restarted, so open connections stay. To close them, run this command again."
+    with (
+        report_if_interrupted(note if disconnect else ""),
+        console.status("sending the revocation list to the members"),
+    ):
         response = send_request(application.account, application.stack, request)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
     if unfinished := response["Unfinished"]:

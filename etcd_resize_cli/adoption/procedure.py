@@ -25,6 +25,7 @@ from etcd_resize_cli.cloud.stacks import (
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.summary import format_outdated_members_notice
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.progress import show_progress
 
@@ -56,9 +57,11 @@ class Adoption:
             return
         if self.needs_confirmation:
             confirm_with_stack_name(self.stack.name)
-        snapshot = self._invoke_maintenance("taking a snapshot", operations.TakeSnapshot())["Snapshot"]
-        echo(f"The snapshot is {snapshot}")
-        self._remove_old_members(survey)
+        with report_if_interrupted("The adoption has not finished. To continue, run etcd-resize adopt"):
+            snapshot = self._invoke_maintenance("taking a snapshot", operations.TakeSnapshot())["Snapshot"]
+            echo(f"The snapshot is {snapshot}")
+            self._remove_old_members(survey)
+        echo("Disable etcd on the old hosts, so that it does not start there again.")
         self._take_ownership()
 
     def _remove_old_members(self, confirmed: AdoptionSurvey) -> None:
@@ -81,7 +84,6 @@ class Adoption:
         changer.echo(
             f"{stack.name} now owns the cluster. Clients find it at {get_endpoints_and_warn_about_addresses(stack)}"
         )
-        changer.echo("Disable etcd on the old hosts, so that it does not start there again.")
         if notice := format_outdated_members_notice(stack.outputs):
             changer.echo(notice)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import sys
 import time
@@ -43,10 +42,11 @@ from etcd_resize_cli.deployment.failure_report import (
     explain_last_failure,
     format_failures,
 )
-from etcd_resize_cli.diagnosis.cluster_list import RELEASE_VERSION_PATTERN
+from etcd_resize_cli.deployment.release_change import find_release_change
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.prompt import announce_risks
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -131,7 +131,8 @@ class StackChanger:
         self._print_join_warnings(requested)
         url = upload()
         if stack:
-            self._delete_failed_stack(stack)
+            with report_if_interrupted(NOT_STARTED_NOTE):
+                self._delete_failed_stack(stack)
         options = failed.options if failed else {}
         return self._apply_change_set(None, requested, declared, {**options, "TemplateURL": url})
 
@@ -285,7 +286,10 @@ class StackChanger:
             self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
         )
         try:
-            with self.console.status(f"{self.name}: CloudFormation compares the change with the stack"):
+            with (
+                report_if_interrupted(NOT_STARTED_NOTE),
+                self.console.status(f"{self.name}: CloudFormation compares the change with the stack"),
+            ):
                 client.get_waiter("change_set_create_complete").wait(
                     ChangeSetName=change_set["Id"], WaiterConfig={"Delay": 2, "MaxAttempts": 300}
                 )
@@ -329,27 +333,32 @@ class StackChanger:
             raise CommandError(
                 f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
             ) from error
-        self._wait_for_success(watcher, pending_stack, drift)
+        with report_if_interrupted(
+            "When CloudFormation has finished, read the stack's output Warnings, which this command would have printed.",
+            self._describe_pending_protection(pending_stack),
+            *self._describe_samconfig_drift(drift),
+        ):
+            self._wait_for_success(watcher, pending_stack)
+        self._print_samconfig_drift(drift)
         self._set_termination_protection(pending_stack)
         updated_stack = get_cluster_stack(self.account, pending_stack.id)
         if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
             self.echo(f"Warning: {warnings}")
         return updated_stack
 
-    def _print_samconfig_drift(self, drift: Drift) -> None:
+    def _describe_samconfig_drift(self, drift: Drift) -> Iterator[str]:
         options = self.command_line.global_options if self.command_line else GlobalOptions()
-        for warning in drift.describe_for_samconfig(options, self.account.region):
+        return drift.describe_for_samconfig(options, self.account.region)
+
+    def _print_samconfig_drift(self, drift: Drift) -> None:
+        for warning in self._describe_samconfig_drift(drift):
             print(warning, file=sys.stderr)
 
-    def _wait_for_success(self, watcher: StackWatcher, stack: Stack, drift: Drift) -> None:
-        """Wait until the stack operation has succeeded, and raise CommandError if it fails.
-
-        Print the line to commit unless the operation has failed. After Ctrl-C, the operation continues.
-        """
+    def _wait_for_success(self, watcher: StackWatcher, stack: Stack) -> None:
+        """Wait until the stack operation has succeeded, and raise CommandError if it fails."""
         try:
             status = watcher.wait_for_completion(self.cleanup_timeout)
         except KeyboardInterrupt as interruption:
-            self._print_samconfig_drift(drift)
             if stack.status == StackStatus.REVIEW_IN_PROGRESS:  # A creation cannot be cancelled.
                 raise
             raise KeyboardInterrupt(
@@ -363,7 +372,20 @@ class StackChanger:
             )
         elif status not in {StackStatus.CREATE_COMPLETE, StackStatus.UPDATE_COMPLETE}:
             raise UpdateError(explain_last_failure(self.account, stack.id))
-        self._print_samconfig_drift(drift)
+
+    def _describe_pending_protection(self, stack: Stack) -> str:
+        """Return the note that the requested termination protection is not set yet, or else an empty string.
+
+        It is set only after a success, because it would prevent the deletion of a stack whose creation has failed.
+        """
+        if self.termination_protection in {None, "on" if stack.has_termination_protection else "off"}:
+            return ""
+        prefix = "--" if self.termination_protection == "on" else "--no-"
+        return (
+            f"The termination protection has not been turned {self.termination_protection}. To do that, run:\n"
+            f"  aws cloudformation update-termination-protection {prefix}enable-termination-protection"
+            f" --stack-name {self.name}"
+        )
 
     def _set_termination_protection(self, stack: Stack) -> None:
         """Set termination protection if the user asked for it. A change set cannot include this setting."""
@@ -388,18 +410,8 @@ class StackChanger:
         protection = "on" if stack and stack.has_termination_protection else "off"
         if self.termination_protection not in {None, protection}:
             yield f"termination protection: {protection} → {self.termination_protection}"
-        if stack and "TemplateURL" in request:
-            with denials.skip_on_error("compare the releases"):
-                body = self.account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
-                old, new = (
-                    match[1] if (match := RELEASE_VERSION_PATTERN.search(text)) else "unknown"
-                    for text in (
-                        body if isinstance(body, str) else json.dumps(body),  # boto3 parses JSON templates.
-                        release_files.read_template_text(release_files.MAIN_TEMPLATE_NAME),
-                    )
-                )
-                if old != new:
-                    yield f"release, with the code of the functions and their layers: {old} → {new}"
+        if stack and "TemplateURL" in request and (change := find_release_change(self.account, stack)):
+            yield f"release, with the code of the functions and their layers: {' → '.join(change)}"
 
     def _print_preview_and_delete_change_set(
         self,

@@ -127,6 +127,8 @@ def create_or_update_role(
         _delete_role_stack(role_account, stack.id)
         stack = None
     echo(f"{'updating' if stack else 'creating'} the service role {name}, which takes half a minute")
+    if role and (requested or tags) and role.revision < get_bundled_role_revision():
+        echo("This also updates the role's permissions to those of this release.")
     # If the role was deleted by hand, CloudFormation still considers it complete. Remove it from the template
     # first, so that the next update recreates it. Keep the boundary, which all clusters need in the meantime.
     if stack and describe_role(account, prefix) is None:

@@ -43,6 +43,7 @@ from etcd_resize_cli.diagnosis.outdated_role import (
     is_role_outdated,
 )
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.stack_parameters import StackParameters
 
 SECONDS_PER_MINUTE = 60
@@ -212,7 +213,10 @@ def choose_service_role_and_prepare_stack(
         )
         # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
         image = {name: value for name, value in requested.items() if name == "ImageId"}
-        replace(changer, role="").update(created_stack, {**choice.parameters, **image})
+        with report_if_interrupted(
+            "The deployment itself has not started. When the stack has its boundary, run this command again."
+        ):
+            replace(changer, role="").update(created_stack, {**choice.parameters, **image})
         return choose_service_role_and_prepare_stack(changer, requested)
     if choice.remark:
         changer.echo(format_no_role_warning(account.get_seconds_until_credentials_expire(), choice.remark))

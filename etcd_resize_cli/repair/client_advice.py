@@ -67,6 +67,11 @@ def describe_remaining_client_steps(
     yield from _describe_unknown_patroni_clusters(summary)
 
 
+def defer_client_steps(steps: Sequence[str]) -> list[str]:
+    """Return the remaining steps for the clients, with the condition under which they apply after an interruption."""
+    return ["The following applies only once etcd runs with the recovered data:", *steps] if steps else []
+
+
 def format_names(names: Sequence[str]) -> str:
     """Join the first names with commas, and say how many more there are."""
     remaining = len(names) - MAX_NAMES_SHOWN

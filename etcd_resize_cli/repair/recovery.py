@@ -46,6 +46,7 @@ from etcd_resize.planning.recovery.sources import (
 from etcd_resize_cli.cloud.stacks import fetch_report_or_empty
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
@@ -55,6 +56,10 @@ NO_DATA_MESSAGE = (
     "no member has its data any more, and there is no snapshot since the last restore or repair. Choose one with"
     " etcd-resize snapshot --list, or a copy elsewhere, and run etcd-resize restore with it."
     f" {EXPIRED_SNAPSHOT_ADVICE}. If there is none at all, run etcd-resize delete, and create the stack again"
+)
+UNFINISHED_RECOVERY_NOTE = (
+    "The recovery may not have finished, so etcd may be stopped, and no lost member has been replaced."
+    " For the next step, run etcd-resize status"
 )
 
 
@@ -266,7 +271,8 @@ class Recovery:
         operations.print_and_confirm(lines)
         if preview and preview.silent_serving_members:
             operations.take_last_snapshot()
-        self._accept_unstopped_instances(self._stop_instances_that_cannot_take_part())
+        with report_if_interrupted(NOT_STARTED_NOTE):
+            self._accept_unstopped_instances(self._stop_instances_that_cannot_take_part())
         self._remaining_client_steps = [
             *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
         ]
@@ -302,8 +308,10 @@ class Recovery:
             self._console.print(
                 f"{self._name}: {', '.join(lost_members.names)} will be replaced. The cluster works meanwhile."
             )
+        unprinted_steps = [] if lost_members.names else self._remaining_client_steps
         try:
-            self._operations.update_stack(lost_members)
+            with report_if_interrupted(*client_advice.defer_client_steps(unprinted_steps)):
+                self._operations.update_stack(lost_members)
         except CommandError as error:
             if not lost_members.is_whole_cluster or not may_indicate_damaged_data(str(error)):
                 raise
@@ -343,8 +351,14 @@ class Recovery:
                 if instance.id in self._abandon or instance.member in self._abandon
             ),
         )
+        notes = (
+            []
+            if request.dry_run
+            else [UNFINISHED_RECOVERY_NOTE, *client_advice.defer_client_steps(self._remaining_client_steps)]
+        )
         while True:
-            response = self._operations.send_recovery_request(request)
+            with report_if_interrupted(*notes):
+                response = self._operations.send_recovery_request(request)
             if "FailedSource" in response:
                 raise _SourceFailedError(response["Refused"], response["FailedSource"])
             if "Refused" in response:

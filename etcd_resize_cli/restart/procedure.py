@@ -26,6 +26,7 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, send_request
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
 
@@ -60,7 +61,8 @@ def _restart_batches(
     """Restart the members batch by batch, and return the health report from before the last batch."""
     pending, has_restarted, awaited = [*dict.fromkeys(names)], False, list[AssessedMember]()
     while pending:
-        batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
+        with report_if_interrupted(_describe_pending_restarts(pending)):
+            batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
         report, disruption = assessment.report, Disruption(Effect.STOP, tuple(batch.members), assessment)
         if gate.reserve(disruption):
             continue
@@ -71,7 +73,13 @@ def _restart_batches(
             f"Restarting {join_names(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
         )
         _announce_restarts(account, stack, batch.members, console)
-        with console.status("restarting"):
+        with (
+            report_if_interrupted(
+                f"The restart of {join_names(batch.members)} may not have finished.",
+                _describe_pending_restarts(pending),
+            ),
+            console.status("restarting"),
+        ):
             _restart_instances(
                 account, [member.instance.id for member in batch.members if member.instance], user_data
             )
@@ -91,6 +99,13 @@ def _restart_batches(
         if pending:  # An update may have begun meanwhile.
             stack = replace(stack, status=get_stack(account, stack.id).status)
     return report
+
+
+def _describe_pending_restarts(names: Sequence[str]) -> str:
+    """Return the note about the members whose restart has not begun, or an empty string if there are none."""
+    if not names:
+        return ""
+    return f"These members have not been restarted: {', '.join(names)}. Run this command again with only their names."
 
 
 def _wait_for_next_batch(

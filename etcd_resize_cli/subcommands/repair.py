@@ -18,6 +18,7 @@ from etcd_resize_cli.diagnosis import (
 )
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands.inputs import read_global_options
@@ -62,7 +63,10 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             steps = [*workflow.describe_next_steps()] or [f"{name}: repair has nothing to do."]
             print(*steps, "This was a dry run: nothing has changed.", sep="\n")
             return 0
-        outcome = workflow.run()
+        with report_if_interrupted(
+            "The remaining stages of the repair have not run. To continue, run etcd-resize repair"
+        ):
+            outcome = workflow.run()
     except CommandError as error:
         if error.kind != "unbuilt":
             raise

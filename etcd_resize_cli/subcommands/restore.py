@@ -23,6 +23,7 @@ from etcd_resize_cli.deployment import (
 )
 from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
@@ -35,11 +36,14 @@ from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
 )
 from etcd_resize_cli.subcommands.stack_changes import (
+    STACK_OPTIONS,
     build_stack_changer,
+    list_given_options,
     upload_and_deploy,
+    warn_about_ignored_stack_options,
 )
 
-FULL_RESTORE_OPTIONS = ("leases", "abandon", "role_arn", "tag", "notification_arn", "termination_protection")
+FULL_RESTORE_OPTIONS = ("leases", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
 
 
@@ -92,6 +96,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
                 f" or name a new stack, like --stack {name}-2"
             )
         stack = require_operable(get_cluster_stack(account, name))
+        warn_about_ignored_stack_options(arguments, "a restore keeps the settings of an existing stack")
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
         # The functions of release 0.8 would advise the newest snapshot, which may be that of an empty old host.
         if stack.parameters.existing_endpoints and (
@@ -128,10 +133,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             f" It does not get the parameters in {environment.file}: add those that it needs as NAME=VALUE."
         )
     changer.announce([risk])
-    upload_and_deploy(changer, assignments)
-    if not arguments.dry_run:
-        for line in client_advice.describe_remaining_client_steps(lease_summary):
-            changer.echo(line)
+    client_steps = (
+        [] if arguments.dry_run else [*client_advice.describe_remaining_client_steps(lease_summary)]
+    )
+    with report_if_interrupted(*client_advice.defer_client_steps(client_steps)):
+        upload_and_deploy(changer, assignments)
+    for line in client_steps:
+        changer.echo(line)
     return 0
 
 
@@ -149,7 +157,7 @@ def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
         raise CommandError("--overwrite needs --prefix, like --prefix /config/orders/")
     if len(arguments.prefix) > 1:
         raise CommandError("--prefix can be given only once: run the command for each prefix")
-    options = [f"--{name.replace('_', '-')}" for name in FULL_RESTORE_OPTIONS if getattr(arguments, name)]
+    options = list_given_options(arguments, FULL_RESTORE_OPTIONS)
     if unexpected := [*options, *arguments.words]:
         raise CommandError(
             f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"

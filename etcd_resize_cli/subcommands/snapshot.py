@@ -15,6 +15,7 @@ from etcd_resize_cli.cloud.stacks import (
     send_request,
 )
 from etcd_resize_cli.diagnosis import v2_keys
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.output import print_function_response
 
 
@@ -31,7 +32,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         for uri, details in snapshots.list_snapshots(account, stack).items():
             print(f"{details}  {uri}")
         return 0
-    response = send_request(account, stack, TakeSnapshot())
+    with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
+        response = send_request(account, stack, TakeSnapshot())
     print(response.get("Snapshot") or response["Nothing"])
     report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Mapping, Sequence
 
 from etcd_resize.errors import Refused
@@ -14,9 +15,14 @@ from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template, risks, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.release_change import announce_release_change
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.errors import UpdateError
+from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.subcommands.inputs import read_command_line
+
+STACK_OPTIONS = ("role_arn", "tag", "notification_arn", "termination_protection")
+"""The options that take effect only if the stack is created or updated."""
 
 
 def upload_and_deploy(
@@ -30,17 +36,20 @@ def upload_and_deploy(
     requested = {**(configured or {}), **parameters.parse_assignments(assignments, declared)}
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
     release_template.check_characters(requested)
+    if not changer.dry_run:  # The preview names the releases itself.
+        announce_release_change(changer.account, changer.name)
     changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
 
     def upload_release() -> str:
         next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
         changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
-        return uploads.upload_release(
-            changer.account,
-            release_files.get_or_build_release_folder(),
-            changer.echo,
-            requested.get(roles.PREFIX_PARAMETER, ""),
-        )
+        with report_if_interrupted(NOT_STARTED_NOTE):
+            return uploads.upload_release(
+                changer.account,
+                release_files.get_or_build_release_folder(),
+                changer.echo,
+                requested.get(roles.PREFIX_PARAMETER, ""),
+            )
 
     if stack := changer.deploy(upload_release, requested, declared):
         # The deployment has succeeded, even if the next operation already hides the outputs.
@@ -48,6 +57,17 @@ def upload_and_deploy(
             changer.echo(f"Clients find the cluster at {endpoints}")
         if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
             changer.echo(outdated_notice)
+
+
+def list_given_options(arguments: argparse.Namespace, names: Sequence[str]) -> list[str]:
+    """Return those of the named options that the command line has, spelled like ``--role-arn``."""
+    return [f"--{name.replace('_', '-')}" for name in names if getattr(arguments, name)]
+
+
+def warn_about_ignored_stack_options(arguments: argparse.Namespace, reason: str) -> None:
+    """Print a warning if the command line has options for a stack update that the command does not make."""
+    if options := list_given_options(arguments, STACK_OPTIONS):
+        print(f"Warning: this command ignores {', '.join(options)}, because {reason}.", file=sys.stderr)
 
 
 def build_stack_changer(account: Account, name: str, arguments: argparse.Namespace) -> StackChanger:

@@ -16,11 +16,13 @@ from etcd_resize_cli.deployment import (
     upgrade_checks,
     versions,
 )
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
 )
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
+    warn_about_ignored_stack_options,
 )
 
 
@@ -58,6 +60,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
                 changed |= replacement.build_replacement_parameters(account, stack, ())
                 plan = "A rollback has taken the running members out of the stack, so they are all replaced."
             changer.update(stack, changed, plan=plan)
+        else:
+            warn_about_ignored_stack_options(arguments, "the stack needs no update")
         return 0
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
     upgrade_path = [
@@ -74,8 +78,17 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     for number, version in enumerate(upgrade_path, 1):
         plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
         changed = {"EtcdVersion": version, **replacement.build_replacement_parameters(account, stack, ())}
-        updated = changer.update(stack, changed, plan=plan, is_announced=True)
+        with report_if_interrupted(_describe_remaining_steps(upgrade_path[number:])):
+            updated = changer.update(stack, changed, plan=plan, is_announced=True)
         if updated is None:  # A dry run previews only the first step.
             break
         stack = updated
     return 0
+
+
+def _describe_remaining_steps(remaining_versions: list[str]) -> str:
+    """Return the note about the steps that follow the running one, or an empty string if there are none."""
+    if not remaining_versions:
+        return ""
+    names = " and ".join(version.partition("#")[0] for version in remaining_versions)
+    return f"The upgrade to etcd {names} has not started. When the current step has ended, run this command again."

@@ -21,6 +21,7 @@ from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.diagnosis.zones.findings import has_critical_zone
 from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import report_if_interrupted
 
 CLEANUP_TIMEOUT_SECONDS = 300.0
 """How long a move waits for CloudFormation to delete the old instances. They may be in a zone that has failed."""
@@ -92,7 +93,10 @@ def prepare_move(
     layout = survey.describe_layout(account, stack, requested)
     move = plan_move(layout, members, zone)
     if not dry_run and _is_replacing_automatically(account, stack, members or layout.member_names):
-        stack = _cancel_update_and_wait(account, stack, console)
+        with report_if_interrupted(
+            "No member has been moved. When the rollback has ended, run this command again."
+        ):
+            stack = _cancel_update_and_wait(account, stack, console)
     changes = {name: value for name, value in move.parameters.items() if name not in requested}
     return stack, replace(move, parameters=changes)
 

@@ -161,7 +161,7 @@ def test_change_after_the_first_removal_stops_the_adoption(world: JoinedStack, m
 @pytest.mark.parametrize("name", OLD_MEMBERS)
 def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
     world.call_after_change(f"remove {name}", Mock(side_effect=KeyboardInterrupt))
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(KeyboardInterrupt, match="To continue, run etcd-resize adopt"):
         world.adopt()
     world.bucket.write_restart_lock(world.stack().prefix, RestartLock(world.clock.time() + 60))
     world.adopt()

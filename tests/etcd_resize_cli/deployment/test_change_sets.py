@@ -476,6 +476,74 @@ def test_line_to_commit_is_printed_after_ctrl_c_but_not_after_a_rollback(
     monkeypatch.setattr(StackWatcher, "wait_for_completion", Mock(side_effect=[outcome]))
     monkeypatch.setattr(change_sets, "explain_last_failure", lambda *_: "it failed")
     changer = StackChanger(cast("Account", FakeChangeSetClient("UPDATE_COMPLETE")), "etcd", Console())
-    with pytest.raises(error, match="cancel-update-stack --stack-name etcd$" if has_line else "it failed"):
+    with pytest.raises(
+        error, match="cancel-update-stack --stack-name etcd\n" if has_line else "it failed"
+    ) as raised:
         changer.deploy(upload, {"ClusterSize": "7"}, DECLARED_PARAMETERS)
-    assert ('parameter_overrides = ["ClusterSize=7"]' in capsys.readouterr().err) == has_line
+    output = "".join([capsys.readouterr().err, *getattr(raised.value, "__notes__", ())])
+    assert ('parameter_overrides = ["ClusterSize=7"]' in output) == has_line
+
+
+def test_interrupted_deployment_names_the_protection_that_it_has_not_set(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(StackWatcher, "wait_for_completion", Mock(side_effect=KeyboardInterrupt))
+    account = cast("Account", FakeChangeSetClient("UPDATE_COMPLETE"))
+    changer = StackChanger(account, "etcd", Console(quiet=True), termination_protection="on")
+    with pytest.raises(
+        KeyboardInterrupt, match=r"protection --enable-termination-protection --stack-name etcd$"
+    ):
+        changer.deploy(upload, {}, DECLARED_PARAMETERS)
+
+
+def test_interrupted_upgrade_names_the_steps_that_have_not_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"EtcdVersion": "3.5.36"})
+    changer = Mock(update=Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(upgrade_command, "build_changer_with_role", lambda *_: changer)
+    monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(upgrade_command.upgrade_checks, "check_v2_api_unused", Mock())
+    monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {})
+    with pytest.raises(KeyboardInterrupt, match=r"The upgrade to etcd 3\.7\.4 has not started"):
+        upgrade_command.run(Mock(), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
+
+
+@pytest.mark.parametrize(
+    ("status", "template", "notice"),
+    [
+        ("UPDATE_COMPLETE", "SemanticVersion: 0.9.0", "also updates etcd from release 0.9.0 to release "),
+        ("UPDATE_COMPLETE", "SemanticVersion: 99.0.0", "has release 99.0.0, so it will refuse"),
+        ("UPDATE_COMPLETE", "Resources: {}", "from an unknown release"),
+        ("UPDATE_COMPLETE", None, ""),
+        ("ROLLBACK_COMPLETE", "SemanticVersion: 0.9.0", ""),
+    ],
+)
+def test_deploy_announces_another_release_before_its_first_change(
+    status: str,
+    template: str | None,
+    notice: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    cloud, body = FakeChangeSetClient(status), template or release_files.read_template_text("template.yaml")
+    monkeypatch.setattr(cloud, "get_template", lambda **_: {"TemplateBody": body})
+    monkeypatch.setattr(
+        service_roles, "choose_service_role_and_prepare_stack", Mock(side_effect=KeyboardInterrupt)
+    )
+    arguments = build_parser().parse_args(["deploy", "ClusterSize=7"])
+    with pytest.raises(KeyboardInterrupt):
+        load_subcommand("deploy").run(cast("Account", cloud), "etcd", arguments)
+    printed = capsys.readouterr().err
+    assert notice in printed if notice else not printed
+
+
+def test_restore_into_an_existing_stack_names_the_options_that_it_ignores(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(restore_command, "Recovery", Mock())
+    arguments = build_parser().parse_args(
+        ["restore", "s3://bucket/last.db", "--termination-protection", "on"]
+    )
+    assert (
+        restore_command.run(cast("Account", FakeChangeSetClient("UPDATE_COMPLETE")), "etcd", arguments) == 0
+    )
+    assert "ignores --termination-protection" in capsys.readouterr().err

@@ -15,7 +15,14 @@ from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import change_sets, preflight, release_template, replacement, service_roles
+from etcd_resize_cli.deployment import (
+    change_sets,
+    preflight,
+    release_change,
+    release_template,
+    replacement,
+    service_roles,
+)
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import operations
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -133,6 +140,7 @@ def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     )
     for module, name in (
         (change_sets, "find_stack"),
+        (release_change, "find_stack"),
         (change_sets, "find_deleted_failed_stack"),
         (restore_command, "find_stack"),
         (preflight, "find_stack"),

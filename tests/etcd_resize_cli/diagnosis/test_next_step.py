@@ -120,7 +120,7 @@ def fail_update(monkeypatch: pytest.MonkeyPatch, subcommand: str) -> None:
     monkeypatch.setattr(change_sets, "explain_last_failure", lambda *_: "the cause")
     monkeypatch.setattr(
         f"etcd_resize_cli.subcommands.{subcommand}.run",
-        lambda *_: changer._wait_for_success(watcher, Mock(), Mock()),
+        lambda *_: changer._wait_for_success(watcher, Mock()),
     )
 
 

@@ -161,12 +161,12 @@ def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: FakeRestar
     assert cluster.calls == ["restart etcd-1", "restart etcd-2"]
 
 
-def test_lock_is_released_after_an_interruption(
+def test_interruption_releases_the_lock_and_names_the_remaining_members(
     cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedure, "_restart_instances", Mock(side_effect=KeyboardInterrupt))
-    with pytest.raises(KeyboardInterrupt):
-        cluster.restart("etcd-1")
+    with pytest.raises(KeyboardInterrupt, match="have not been restarted: etcd-2, etcd-3"):
+        cluster.restart("etcd-1", "etcd-2", "etcd-3")
     assert json.loads(cluster.objects[LOCK_KEY])["until"] == 0
 
 

@@ -59,7 +59,7 @@ def interrupt_restore(world: SimulatedStack, phase: str) -> None:
             raise KeyboardInterrupt
 
     world.before_side_effect = interrupt
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(KeyboardInterrupt, match="etcd may be stopped"):
         Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
     world.before_side_effect = lambda: None
     world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)

@@ -1,0 +1,59 @@
+"""Compare the release of a stack with the one that ``etcd-resize deploy`` installs."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.diagnosis.cluster_list import RELEASE_VERSION_PATTERN
+
+UNKNOWN_RELEASE = "unknown"
+
+
+def announce_release_change(account: Account, name: str) -> None:
+    """Print a notice if the deployment changes the release of an existing stack, or if that cannot be ruled out."""
+    stack = find_stack(account, name)
+    if (
+        stack
+        and stack.was_created
+        and stack.parameters.has_size
+        and (change := find_release_change(account, stack))
+    ):
+        print(_describe_release_change(name, *change), file=sys.stderr, flush=True)
+
+
+def find_release_change(account: Account, stack: Stack) -> tuple[str, str] | None:
+    """Return the releases of the stack and of this command, or None if they are known to be the same."""
+    deployed = UNKNOWN_RELEASE
+    with denials.skip_on_error("compare the releases"):
+        body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
+        # boto3 deserializes JSON templates.
+        deployed = _parse_release(body if isinstance(body, str) else json.dumps(body))
+    bundled = _parse_release(release_files.read_template_text(release_files.MAIN_TEMPLATE_NAME))
+    return None if deployed == bundled else (deployed, bundled)
+
+
+def _describe_release_change(name: str, deployed: str, bundled: str) -> str:
+    if _split_version(deployed) > _split_version(bundled):
+        return (
+            f"Warning: {name} has release {deployed}, so it will refuse release {bundled}, which this command deploys."
+            " Install the newer etcd-resize."
+        )
+    origin = "an unknown release" if deployed == UNKNOWN_RELEASE else f"release {deployed}"
+    return (
+        f"Note: this deployment also updates {name} from {origin} to release {bundled} of etcd-resize. A stack cannot"
+        " return to an earlier release afterwards. See etcd-resize help upgrading"
+    )
+
+
+def _parse_release(template: str) -> str:
+    return match[1] if (match := RELEASE_VERSION_PATTERN.search(template)) else UNKNOWN_RELEASE
+
+
+def _split_version(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", release)]
