@@ -334,7 +334,7 @@ class StackChanger:
                 f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
             ) from error
         with report_if_interrupted(
-            "When CloudFormation has finished, read the stack's output Warnings, which this command would have printed.",
+            "The stack's warnings have not been printed. When CloudFormation has finished, read its output Warnings.",
             self._describe_pending_protection(pending_stack),
             *self._describe_samconfig_drift(drift),
         ):

@@ -78,6 +78,8 @@ def format_next_step(verdict: ClusterVerdict) -> str:
         return f"Next: {command}"
     connect = format_actions([Subcommand(("connect",))], options)
     return (
+        "If authentication is enabled, name one of your administrators with --user. If you have none, see"
+        " etcd-resize help docs/guides/etcd-auth.md#without-an-administrator\n"
         "Run etcdctl on an instance in the VPC. To point it to this cluster, first run:\n"
         f'  eval "$({connect})"\n\nNext: {command}'
     )

@@ -99,7 +99,9 @@ def test_advice_for_etcdctl_says_how_to_reach_the_cluster(
     problem = {"kind": "downgrade", "text": "a downgrade is enabled", "command": "etcdctl downgrade cancel"}
     monkeypatch.setitem(REPORT, "findings", {"problems": [problem], "warnings": []})
     FakeAccount("orders").run_command("status", "--stack", "orders")
-    assert capsys.readouterr().out.endswith(
+    printed = capsys.readouterr().out
+    assert "etcd-auth.md#without-an-administrator\n" in printed
+    assert printed.endswith(
         'eval "$(etcd-resize --stack orders connect)"\n\nNext: etcdctl downgrade cancel\n'
     )
     FakeAccount("orders").run_command("list", "--json")
