@@ -285,9 +285,11 @@ class StackChanger:
         pending_stack = stack or Stack(
             self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
         )
+        # A restore that only has members left to replace must not be repeated, because that would discard new writes.
+        note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
         try:
             with (
-                report_if_interrupted(NOT_STARTED_NOTE),
+                report_if_interrupted(note),
                 self.console.status(f"{self.name}: CloudFormation compares the change with the stack"),
             ):
                 client.get_waiter("change_set_create_complete").wait(

@@ -46,7 +46,7 @@ from etcd_resize.planning.recovery.sources import (
 from etcd_resize_cli.cloud.stacks import fetch_report_or_empty
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
+from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
@@ -271,7 +271,9 @@ class Recovery:
         operations.print_and_confirm(lines)
         if preview and preview.silent_serving_members:
             operations.take_last_snapshot()
-        with report_if_interrupted(NOT_STARTED_NOTE):
+        with report_if_interrupted(
+            "The snapshot has not been restored, but instances may have been stopped."
+        ):
             self._accept_unstopped_instances(self._stop_instances_that_cannot_take_part())
         self._remaining_client_steps = [
             *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))

@@ -103,9 +103,7 @@ def _restart_batches(
 
 def _describe_pending_restarts(names: Sequence[str]) -> str:
     """Return the note about the members whose restart has not begun, or an empty string if there are none."""
-    if not names:
-        return ""
-    return f"These members have not been restarted: {', '.join(names)}. Run this command again with only their names."
+    return f"These members have not been restarted: {', '.join(names)}." if names else ""
 
 
 def _wait_for_next_batch(

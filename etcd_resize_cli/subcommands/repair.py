@@ -64,7 +64,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             print(*steps, "This was a dry run: nothing has changed.", sep="\n")
             return 0
         with report_if_interrupted(
-            "The remaining stages of the repair have not run. To continue, run etcd-resize repair"
+            "The remaining stages of the repair have not run. To continue, run this command again."
         ):
             outcome = workflow.run()
     except CommandError as error:

@@ -547,3 +547,14 @@ def test_restore_into_an_existing_stack_names_the_options_that_it_ignores(
         restore_command.run(cast("Account", FakeChangeSetClient("UPDATE_COMPLETE")), "etcd", arguments) == 0
     )
     assert "ignores --termination-protection" in capsys.readouterr().err
+
+
+def test_interrupted_update_after_a_recovery_does_not_advise_another_restore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cloud = FakeChangeSetClient("UPDATE_COMPLETE")
+    monkeypatch.setattr(cloud, "get_waiter", Mock(side_effect=KeyboardInterrupt))
+    changer = StackChanger(cast("Account", cloud), "etcd", Console(quiet=True))
+    with pytest.raises(KeyboardInterrupt) as raised:
+        changer.update(Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", FAILED_STACK_PARAMETERS, {}), {})
+    assert raised.value.__notes__ == ["The update of the stack has not started."]
