@@ -17,7 +17,7 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.etcd.releases import can_defragment_safely
 from etcd_resize.model.dns import PublicationRecord
-from etcd_resize.planning.recovery.plans import parse_snapshot_time
+from etcd_resize.planning.recovery.plans import parse_snapshot_time, select_candidate_snapshots
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
@@ -30,6 +30,7 @@ from tests.support.fakes.stack import FakeStack, get_instance_public_key
 from tests.support.fakes.updates.schedules import invoke_health_function, run_schedule
 
 MONTH_DAYS = 30
+OLDER_SNAPSHOT_COUNT = 2
 PAUSE_DAYS = (2, 2, 20)
 """The lengths of a pause. The short one outlasts the files of a recovery, and the long one also the snapshots."""
 INSTALL_ERROR = "E: Unable to locate etcd"
@@ -48,6 +49,11 @@ EARLIER_FAULTS = (
         "etcd_resize.engine.restore_sources.RestoreSources._replace_expired_copy",
         lambda _self, recovery, _uris: recovery,
         "the repair fails in spite of a good snapshot",
+    ),
+    (
+        "etcd_resize.engine.restore_sources.select_candidate_snapshots",
+        lambda uris, recovery: select_candidate_snapshots(uris, recovery)[:2][-1:],
+        "the repair prefers",
     ),
 )
 """The faults that both generators must find: a function, its faulty version, and the message of the failure."""
@@ -70,6 +76,7 @@ def draw_total_loss(random: Random) -> TotalLoss:
 def check_scheduled_work_after_a_month(world: FakeStack, parameters: Mapping[str, str]) -> None:
     """Let a month pass on a cluster that serves, and assert that each kind of scheduled work acts when it is needed."""
     pass_days(world, MONTH_DAYS, parameters)
+    _take_older_snapshots(world, parameters)
     _check_snapshot_and_defragmentation(world, parameters)
     _check_renewal_and_protection(world, parameters)
     _check_health_report_and_dns_retry(world, parameters)
@@ -79,11 +86,21 @@ def check_scheduled_work_after_a_month(world: FakeStack, parameters: Mapping[str
         _check_automatic_replacement(world, parameters)
 
 
+def _take_older_snapshots(world: FakeStack, parameters: Mapping[str, str]) -> None:
+    """Run the schedule of the snapshots for some hours, so that a later repair can choose the wrong snapshot."""
+    for _ in range(OLDER_SNAPSHOT_COUNT):
+        run_schedule(world, "upkeep", {**parameters, "AutoDefragmentation": "off"})
+        world.clock.sleep(3600)
+
+
 def _check_snapshot_and_defragmentation(world: FakeStack, parameters: Mapping[str, str]) -> None:
     etcd, snapshot_count, history_length = world.etcd, len(world.bucket.snapshots), len(world.etcd.history)
     run_schedule(world, "upkeep", parameters)
     if parameters["SnapshotRate"] != "off":
         assert len(world.bucket.snapshots) > snapshot_count, "the schedule takes no snapshot"
+        assert len({*world.bucket.snapshots}) > OLDER_SNAPSHOT_COUNT, (
+            "a repair has no snapshots to choose from"
+        )
         is_copied = world.bucket.snapshots[-1] in world.copy_bucket.copied.values()
         assert is_copied == bool(parameters["SnapshotCopyBucket"]), "the schedule does not copy the snapshot"
     for voter in etcd.voters:
