@@ -55,18 +55,10 @@ def set_firewall(world: SimulatedStack, *, is_closed: bool) -> None:
     world.synchronize()
 
 
-def test_members_that_answer_once_the_lock_is_acquired_are_not_restarted(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_members_that_answer_once_the_lock_is_acquired_are_not_restarted() -> None:
     world = create_stack(3)
     set_firewall(world, is_closed=True)
-    write_lock = world.bucket.write_restart_lock
-
-    def open_firewall_and_write_lock(prefix: str, lock: RestartLock) -> bool:
-        set_firewall(world, is_closed=False)
-        return write_lock(prefix, lock)
-
-    monkeypatch.setattr(world.bucket, "write_restart_lock", open_firewall_and_write_lock)
+    world.bucket.s3.before_next_write = lambda: set_firewall(world, is_closed=False)
     assert try_regain_quorum(operations := SimulatedOperations(world))
     assert list_restarts(operations) == []
 

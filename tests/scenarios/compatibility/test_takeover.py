@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import copy
+import json
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -10,7 +11,6 @@ import pytest
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE, VOTER_RESOURCE_TYPE
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.records import MemberRecord
 from tests.support.fakes import events
 from tests.support.fakes.etcd import FakeCluster
 from tests.support.fakes.stack import FakeStack
@@ -40,11 +40,18 @@ class LegacyStack(FakeStack):
         self.etcd.members, self.etcd.leader = there.members, there.leader
         self.etcd.cluster_id, self.etcd.started_at = there.cluster_id, there.started_at
         self.instances.protected = {*self.machines}
-        self.bucket.legacy_records = self.build_legacy_records(identities)
-        for identity in identities:
-            record = MemberRecord("added", "of 0.2", tuple(LEGACY_RESPONSE.items()))
-            self.bucket.overwrite_member_record(identity, record)
-        self.original_records = copy.deepcopy((self.bucket.legacy_records, self.bucket.members))
+        self.write_legacy_records(*self.build_legacy_records(identities))
+        self.original_objects = dict(self.bucket.s3.objects)
+
+    def read_legacy_records(self) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
+        records = self.bucket.read_legacy_records("etcd")
+        assert records
+        return records
+
+    def write_legacy_records(self, cluster: Mapping[str, Any], members: Mapping[str, Any]) -> None:
+        self.bucket.s3.objects["etcd/cluster.json"] = json.dumps(cluster).encode()
+        for name, record in members.items():
+            self.bucket.s3.objects[f"etcd/members/{name}.json"] = json.dumps(record).encode()
 
     def build_legacy_records(self, identities: list[Identity]) -> tuple[dict[str, Any], dict[str, Any]]:
         """Build the records that ``aws/bucket.py`` of release 0.2 stored in the bucket."""
@@ -79,13 +86,13 @@ def test_takeover_changes_no_instance_and_no_legacy_record() -> None:
     world.send_settings_event(action="Create")
     for machine in world.machines.values():
         assert world.send_member_event(machine.identity, "Update") == {
-            **LEGACY_RESPONSE,
+            **{name: value.format(machine.identity.address) for name, value in LEGACY_RESPONSE.items()},
             "RootDevice": "/dev/xvda",
         }
     answered = world.send_cluster_event(world.stack_members, "first")
     assert answered["Endpoints"].count("http://") == 3
     assert world.etcd.history == []
-    assert (world.bucket.legacy_records, world.bucket.members) == world.original_records
+    assert world.bucket.s3.objects.items() >= world.original_objects.items()
     world.send_settings_event(ClusterSize="2")
     world.send_cluster_event(world.stack_members[:2], "shrink")
     assert world.list_member_names() == ["etcd-1", "etcd-2"]
@@ -93,9 +100,8 @@ def test_takeover_changes_no_instance_and_no_legacy_record() -> None:
 
 def test_unprotected_instances_without_record_are_found_through_desired_members() -> None:
     world = LegacyStack()
-    assert world.bucket.legacy_records
-    cluster, members = world.bucket.legacy_records
-    world.bucket.legacy_records = (
+    cluster, members = world.read_legacy_records()
+    world.write_legacy_records(
         cluster,
         {name: {**record, "instance": ""} for name, record in members.items()},
     )
@@ -129,14 +135,13 @@ def test_resize_in_first_update_is_refused_before_any_change() -> None:
 def test_joining_stack_does_not_take_over_members_of_other_stack(*, since_0_2: bool) -> None:
     """Release 0.1 stored which stack added each member, but not which stack owns the cluster."""
     world = LegacyStack(size=1)
-    assert world.bucket.legacy_records
-    cluster, members = world.bucket.legacy_records
+    cluster, members = world.read_legacy_records()
     other = events.STACK_ID.replace("stack/etcd/", "stack/other/")
     records = {
         name: {**record, "stack_id": events.build_nested_stack_id(1).replace("etcd-M", "other-M")}
         for name, record in members.items()
     }
-    world.bucket.legacy_records = {**cluster, "stack_id": other if since_0_2 else ""}, records
+    world.write_legacy_records({**cluster, "stack_id": other if since_0_2 else ""}, records)
     endpoint = world.etcd.members[0].client_urls[0]
     # Only a template of the user, which has no replacement markers, can give its member another name.
     world.send_settings_event(action="Create", ExistingEndpoints=endpoint, Replacements="")
@@ -148,9 +153,8 @@ def test_joining_stack_does_not_take_over_members_of_other_stack(*, since_0_2: b
 
 def test_a_cluster_of_release_0_1_is_taken_over_by_its_own_stack() -> None:
     world = LegacyStack()
-    assert world.bucket.legacy_records
-    cluster, members = world.bucket.legacy_records
-    world.bucket.legacy_records = (
+    cluster, members = world.read_legacy_records()
+    world.write_legacy_records(
         {name: value for name, value in cluster.items() if name != "stack_id"},
         members,
     )
@@ -172,11 +176,10 @@ def test_replacement_in_first_update_is_refused() -> None:
 def test_takeover_can_be_retried_after_rollback_and_shrink_by_old_release() -> None:
     world = LegacyStack()
     world.send_settings_event(action="Create")
-    assert world.bucket.legacy_records
-    cluster, members = world.bucket.legacy_records
+    cluster, members = world.read_legacy_records()
     removed = f"etcd-3@{world.machines[world.stack_members[2].rpartition('/')[2]].identity.address}"
     smaller = {**cluster, "accepted": [{**cluster["accepted"][0], "size": 2}, *cluster["accepted"]]}
-    world.bucket.legacy_records = smaller, {**members, removed: {**members[removed], "state": "left"}}
+    world.write_legacy_records(smaller, {**members, removed: {**members[removed], "state": "left"}})
     world.etcd.connect([world.etcd.members[0].client_urls[0]]).remove(world.etcd.members[2])
     world.send_settings_event(action="Create", ClusterSize="2")
     world.send_cluster_event(world.stack_members[:2], "first")
@@ -218,14 +221,13 @@ def test_member_added_by_other_0_2_stack_blocks_update_until_that_stack_is_delet
     gateway.add_learner(identity.peer_url)
     world.etcd.start_member(identity.address, "more-1")
     gateway.promote(world.etcd.members[3])
-    assert world.bucket.legacy_records
-    cluster, members = world.bucket.legacy_records
+    cluster, members = world.read_legacy_records()
     key = f"more-1@{identity.address}"
     added = {
         **next(iter(members.values())),
         "stack_id": events.STACK_ID.replace("stack/etcd/", "stack/more/"),
     }
-    world.bucket.legacy_records = cluster, {**members, key: added}
+    world.write_legacy_records(cluster, {**members, key: added})
     message = r"^the stack more has added more-1 \([0-9a-f]+\) with release 0\.2: delete that stack first"
     with pytest.raises(Refused, match=message):
         world.send_settings_event(action="Create")
@@ -250,8 +252,8 @@ def test_legacy_records_are_read_again_after_rollback_and_resize_by_old_release(
     gateway.add_learner(identity.peer_url)
     world.etcd.start_member(identity.address, "etcd-4")
     gateway.promote(world.etcd.members[3])
-    world.bucket.legacy_records = world.build_legacy_records(
-        [machine.identity for machine in world.machines.values()]
+    world.write_legacy_records(
+        *world.build_legacy_records([machine.identity for machine in world.machines.values()])
     )
     with pytest.raises(Refused, match="deploy it with ClusterSize=4 first"):
         world.send_settings_event(action="Create", ClusterSize="3")

@@ -526,7 +526,7 @@ def test_status_command_changes_nothing(
             "write_encrypted_pki_object",
             "replace_pki_object_if_unchanged",
         ):
-            forbidden.delattr(FakeBucket, name)
+            forbidden.setattr(FakeBucket, name, lambda *_: pytest.fail("status has written to the bucket"))
         capsys.readouterr()
         for _ in range(2):
             assert (

@@ -45,7 +45,9 @@ def describe_restart(world: FakeStack, number: int) -> Disruption:
 
 
 def create_gate(world: FakeStack, *, may_overtake: bool = False) -> Gate:
-    return Gate(world.bucket, STATE_PREFIX, world.clock, "a test", may_overtake=lambda: may_overtake)
+    return Gate(
+        world.bucket.open_store(), STATE_PREFIX, world.clock, "a test", may_overtake=lambda: may_overtake
+    )
 
 
 def store_lock_of_release_0_8(world: FakeStack, seconds: float) -> None:

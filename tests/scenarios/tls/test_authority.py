@@ -181,20 +181,16 @@ def test_crl_number_increases_even_if_clock_goes_back() -> None:
     assert numbers == sorted(set(numbers))
 
 
-def test_concurrent_revocations_are_both_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_revocations_are_both_kept() -> None:
     key_store, clock = FakeBucket(), FakeClock(now=1_795_000_000.0)
-    first, second = (CertificateAuthority(key_store, clock, "etcd", TlsSettings("")) for _ in range(2))
+    first, second = (
+        CertificateAuthority(key_store.open_store(), clock, "etcd", TlsSettings("")) for _ in range(2)
+    )
     first.ensure_authorities()
-    end, replace, concurrent = clock.now + 1000, key_store.replace_pki_object_if_unchanged, []
-
-    def replace_after_concurrent_revocation(cluster: str, name: str, document: bytes) -> bool:
-        monkeypatch.undo()
-        before = dict(key_store.key_store_read)
-        concurrent.append(parse_crl(second.revoke_certificates({"b": end})))
-        key_store.key_store_read = before  # each event has read the list itself
-        return replace(cluster, name, document)
-
-    monkeypatch.setattr(key_store, "replace_pki_object_if_unchanged", replace_after_concurrent_revocation)
+    end, concurrent = clock.now + 1000, []
+    key_store.s3.before_next_write = lambda: concurrent.append(
+        parse_crl(second.revoke_certificates({"b": end}))
+    )
     number, serials = parse_crl(first.revoke_certificates({"a": end}))
     assert serials == {"a", "b"}
     assert [number > before for before, _ in concurrent] == [True]
@@ -239,9 +235,7 @@ def test_adopted_authority_does_not_restrict_peer_common_name() -> None:
 
 def test_bucket_error_for_keys_is_reported_before_instances_are_created() -> None:
     with pytest.raises(EtcdResizeError, match="AccessDenied"):
-        FakeStack(
-            settings={"Tls": "on"}, bucket=FakeBucket(broken="cannot write etcd/pki/authority: AccessDenied")
-        )
+        FakeStack(settings={"Tls": "on"}, bucket=FakeBucket(broken="AccessDenied"))
 
 
 def test_only_the_verified_certificate_is_returned_for_a_signed_command() -> None:

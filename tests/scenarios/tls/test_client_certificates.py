@@ -27,7 +27,7 @@ from tests.support.fakes.certificates import (
     invoke_action,
     parse_certificate,
 )
-from tests.support.fakes.crashes import CrashInjector, Killed
+from tests.support.fakes.crashes import CrashInjector, Killed, take_over_stack_lock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
 from tests.support.fakes.situations import format_headline
@@ -313,7 +313,7 @@ def test_disconnect_stops_when_an_update_begins() -> None:
     world = TlsCluster()
     world.call_after_change(
         "restart etcd-2",
-        lambda: world.bucket.write_state(STATE_PREFIX, *world.bucket.read_state(STATE_PREFIX)),
+        lambda: take_over_stack_lock(world),
     )
     assert "while the stack is being updated" in invoke_action(world, "disconnect")["Refused"]
     assert world.etcd.history == ["restart etcd-2"]

@@ -240,8 +240,7 @@ def test_failed_renewal_of_one_stack_does_not_block_others() -> None:
     """One function renews the certificates of several stacks."""
     world = TlsCluster()
     before = world.read_certificates()
-    state, version = world.bucket.states.pop(STATE_PREFIX)
-    world.bucket.states = {"etcd/stacks/broken": (state, version), STATE_PREFIX: (state, version)}
+    world.bucket.states["etcd/stacks/broken"] = world.bucket.states[STATE_PREFIX]
     with pytest.raises(Refused, match=r"the bucket has no etcd/stacks/broken/settings\.json"):
         world.advance_and_renew(YEAR_SECONDS)
     assert world.read_certificates() != before

@@ -67,7 +67,7 @@ def aws(playground: Playground, monkeypatch: pytest.MonkeyPatch) -> Playground:
 @pytest.fixture(params=["fake", "real"])
 def bucket(request: pytest.FixtureRequest, aws: Playground) -> Bucket | FakeBucket:
     if request.param == "fake":
-        return FakeBucket()
+        return FakeBucket().open_store()
     name = f"journal-{os.getpid()}-{abs(hash(request.node.name)) % 10**6}"
     aws.client("s3").create_bucket(Bucket=name)
     return Bucket(name)
@@ -263,7 +263,7 @@ def test_document_is_stored_unchanged_and_its_url_needs_no_credentials(
         # The playground's S3 verifies signatures and knows these keys.
         monkeypatch.setenv(name, "test")
     url = bucket.upload_and_presign_user_data(IDENTITY, document)
-    if isinstance(bucket, FakeBucket):
+    if not isinstance(bucket, Bucket):
         assert bucket.documents == {url: document}
         return
     digest = hashlib.sha256(document).hexdigest()[:16]

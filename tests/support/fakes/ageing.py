@@ -33,6 +33,7 @@ class AgeingBucket(FakeBucket):
     _age_days: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
+        super().__post_init__()
         self.restorations[ORIGIN_URI] = RestoreSnapshot(ORIGIN_URI, "0" * 64, 1000, revision=50)
 
     def upload_snapshot(

@@ -1,69 +1,76 @@
-"""Provide an in-memory fake of the stack's bucket for unit tests."""
+"""Provide the stack's bucket: the product's state store and key store over an S3 in memory, and fake snapshots."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from typing import Any, ClassVar
 
-from etcd_resize.aws.bucket import SnapshotStore
-from etcd_resize.errors import Overtaken, Refused
+from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
+from etcd_resize.errors import Refused
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.dns import PublicationRecord
-from etcd_resize.model.health_history import HealthHistory, PlannedRestarts
+from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import (
     KeyspaceSummary,
-    MemberRecord,
     Outages,
     RefreshRecord,
     SnapshotCheckResult,
     SnapshotCopyRecord,
-    State,
     StoredSettings,
     StoredSnapshot,
 )
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
-from etcd_resize.model.restart_lock import RestartLock
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
+from tests.support.fakes.bucket_views import DocumentView, MemberView, RecordView, StateView
+from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
+
+_caller_etags: ContextVar[dict[str, str] | None] = ContextVar("caller_etags", default=None)
+
+
+class InvocationStore:
+    """The store of one invocation. Its conditional writes use the ETags that it has read itself.
+
+    It calls the methods of the shared ``FakeBucket``, so that a test can patch them there for all invocations.
+    """
+
+    def __init__(self, bucket: FakeBucket) -> None:
+        self._bucket = bucket
+        self._etags: dict[str, str] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        attribute = getattr(super().__getattribute__("_bucket"), name)
+        return partial(self._call_with_own_etags, attribute) if callable(attribute) else attribute
+
+    def _call_with_own_etags(self, method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        token = _caller_etags.set(self._etags)
+        try:
+            return method(*arguments, **keywords)
+        finally:
+            _caller_etags.reset(token)
 
 
 @dataclass
-class FakeBucket:
-    """A fake of the state store, the snapshot store and the key store.
+class FakeBucket(StateStore, KeyStore):
+    """The product's state store and key store over ``s3``, and a fake of the snapshot store.
 
-    If ``broken`` is set, calls fail with that error message.
+    Give the product a store from ``open_store``. A test may call the methods directly to arrange records, and need not
+    read a record before it writes it. If ``broken`` is set, calls fail with that error code.
     """
 
-    states: dict[str, tuple[State, str]] = field(default_factory=dict)
-    kept_settings: dict[str, StoredSettings] = field(default_factory=dict)
-    settings_read: dict[str, StoredSettings | None] = field(default_factory=dict)
-    """The settings that were last read or written. A write succeeds only if no other event has changed them since."""
-    members: dict[str, MemberRecord] = field(default_factory=dict)
-    legacy_records: tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None = None
-    """The records that release 0.2 wrote."""
+    s3: FakeS3 = field(default_factory=FakeS3)
     snapshots: list[str] = field(default_factory=list)
     stored_at: float = 1000.0
     stored: dict[str, StoredSnapshot] = field(default_factory=dict)
     """The newest snapshot of each cluster."""
-    checks: dict[str, SnapshotCheckResult] = field(default_factory=dict)
-    copies: dict[str, SnapshotCopyRecord] = field(default_factory=dict)
-    health_histories: dict[str, HealthHistory] = field(default_factory=dict)
-    stored_outages: dict[str, Outages] = field(default_factory=dict)
-    outages_read: dict[str, Outages] = field(default_factory=dict)
-    """The outages that were last read. A write succeeds only if they have not changed since."""
-    refreshes: dict[str, RefreshRecord] = field(default_factory=dict)
-    issued: dict[str, ClientRegistry] = field(default_factory=dict)
-    planned_restarts: dict[str, PlannedRestarts] = field(default_factory=dict)
-    publications: dict[str, PublicationRecord] = field(default_factory=dict)
-    publications_read: dict[str, PublicationRecord | None] = field(default_factory=dict)
-    restart_locks: dict[str, RestartLock] = field(default_factory=dict)
-    issued_read: dict[str, ClientRegistry | None] = field(default_factory=dict)
-    members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
-    refreshes_read: dict[str, RefreshRecord] = field(default_factory=dict)
     documents: dict[str, bytes] = field(default_factory=dict)
     """The UserData that was too large for a response, by its presigned URL."""
     restorations: dict[str, RestoreSnapshot] = field(default_factory=dict)
@@ -74,154 +81,47 @@ class FakeBucket:
     """The etcd archives, by cluster and name."""
     user_documents: dict[str, bytes] = field(default_factory=dict)
     """The documents that users have uploaded, by URI."""
-    key_store: dict[str, bytes] = field(default_factory=dict)
+    key_store: MutableMapping[str, bytes] = field(default_factory=dict)
     """Keys and certificates, by cluster and name."""
-    key_store_read: dict[str, bytes | None] = field(default_factory=dict)
     numbers: Iterator[int] = field(default_factory=count)
     broken: str = ""
 
-    # --- The state store ---
+    def __post_init__(self) -> None:
+        s3 = self.s3
+        StateStore.__init__(self, BUCKET_NAME, client=s3)
+        s3.get_error_code = self._get_error_code
+        s3.objects.update(self.key_store)
+        self.key_store = DocumentView(s3)
+        self.states = StateView(s3)
+        self.members = MemberView(s3)
+        self.kept_settings = RecordView(s3, "settings.json", StoredSettings)
+        self.checks = RecordView(s3, "checked.json", SnapshotCheckResult)
+        self.copies = RecordView(s3, "copied.json", SnapshotCopyRecord)
+        self.health_histories = RecordView(s3, "history.json", HealthHistory)
+        self.stored_outages = RecordView(s3, "outages.json", Outages)
+        self.refreshes = RecordView(s3, "refresh.json", RefreshRecord)
+        self.issued = RecordView(s3, "clients.json", ClientRegistry)
+        self.publications = RecordView(s3, "dns.json", PublicationRecord)
+        self.planned_restarts = RecordView(s3, PLANNED_RESTARTS_OBJECT_NAME, PlannedRestarts)
+        self.restart_locks = RecordView(s3, RESTART_LOCK_OBJECT_NAME, RestartLock)
 
-    def list_stack_prefixes(self) -> list[str]:
-        self._raise_if_broken()
-        return [*self.states]
+    def open_store(self) -> Any:
+        """Return the state store and key store of a new invocation, which has not read any object yet."""
+        return InvocationStore(self)
 
-    def read_state(self, prefix: str) -> tuple[State, str]:
-        self._raise_if_broken()
-        return self.states.get(prefix, (State(), ""))
+    @property
+    def _etags(self) -> dict[str, str]:
+        """Return the ETags that the calling invocation has read, or the current ones if the test itself calls."""
+        if (etags := _caller_etags.get()) is not None:
+            return etags
+        return defaultdict(str, {key: self.s3.compute_etag(key) for key in [*self.s3.objects]})
 
-    def write_state(self, prefix: str, state: State, version: str) -> str:
-        if self.read_state(prefix)[1] != version:
-            raise Overtaken("another one has written")
-        written = f"v{next(self.numbers)}"
-        self.states[prefix] = (state, written)
-        return written
+    @_etags.setter
+    def _etags(self, _: dict[str, str]) -> None:
+        """Ignore the dictionary that the product's constructor assigns, because each invocation has its own."""
 
-    def read_settings(self, prefix: str) -> StoredSettings | None:
-        self._raise_if_broken()
-        self.settings_read[prefix] = self.kept_settings.get(prefix)
-        return self.settings_read[prefix]
-
-    def write_settings(self, prefix: str, settings: StoredSettings) -> bool:
-        self._raise_if_broken()
-        if self.kept_settings.get(prefix) != self.settings_read.get(prefix):
-            return False
-        self.kept_settings[prefix] = self.settings_read[prefix] = settings
-        return True
-
-    def read_publication(self, prefix: str) -> PublicationRecord:
-        self._raise_if_broken()
-        self.publications_read[prefix] = self.publications.get(prefix)
-        return self.publications.get(prefix, PublicationRecord())
-
-    def write_publication(self, prefix: str, publication: PublicationRecord) -> bool:
-        self._raise_if_broken()
-        if self.publications.get(prefix) != self.publications_read.get(prefix):
-            return False
-        self.publications[prefix] = self.publications_read[prefix] = publication
-        return True
-
-    def read_client_certificate_registry(self, prefix: str) -> ClientRegistry:
-        self._raise_if_broken()
-        self.issued_read[prefix] = self.issued.get(prefix)
-        return self.issued.get(prefix, ClientRegistry())
-
-    def write_client_certificate_registry(self, prefix: str, clients: ClientRegistry) -> bool:
-        self._raise_if_broken()
-        if self.issued.get(prefix) != self.issued_read.get(prefix):
-            return False
-        self.issued[prefix] = self.issued_read[prefix] = clients
-        return True
-
-    def read_planned_restarts(self, prefix: str) -> PlannedRestarts:
-        self._raise_if_broken()
-        return self.planned_restarts.get(prefix, PlannedRestarts())
-
-    def write_planned_restarts(self, prefix: str, restarts: PlannedRestarts) -> None:
-        self._raise_if_broken()
-        self.planned_restarts[prefix] = restarts
-
-    def read_restart_lock(self, prefix: str) -> RestartLock:
-        self._raise_if_broken()
-        return self.restart_locks.get(prefix, RestartLock())
-
-    def write_restart_lock(self, prefix: str, lock: RestartLock) -> bool:
-        self._raise_if_broken()
-        self.restart_locks[prefix] = lock
-        return True
-
-    def read_snapshot_check_result(self, prefix: str) -> SnapshotCheckResult | None:
-        self._raise_if_broken()
-        return self.checks.get(prefix)
-
-    def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
-        self._raise_if_broken()
-        if not (prefix in self.checks and self.checks[prefix].has_overtaken(result)):
-            self.checks[prefix] = result
-
-    def read_offsite_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
-        self._raise_if_broken()
-        copied = self.copies.get(prefix, SnapshotCopyRecord())
-        return copied if copied.bucket == bucket else SnapshotCopyRecord(bucket)
-
-    def record_offsite_copy_attempt(self, prefix: str, bucket: str, started_at: float, problem: str) -> None:
-        self.copies[prefix] = self.read_offsite_copy_status(prefix, bucket).with_attempt(
-            bucket, started_at, problem
-        )
-
-    def read_member_outages(self, prefix: str) -> Outages:
-        self._raise_if_broken()
-        self.outages_read[prefix] = self.stored_outages.get(prefix, Outages())
-        return self.outages_read[prefix]
-
-    def write_member_outages(self, prefix: str, outages: Outages) -> bool:
-        self._raise_if_broken()
-        if self.stored_outages.get(prefix, Outages()) != self.outages_read.get(prefix):
-            return False
-        self.stored_outages[prefix] = outages
-        return True
-
-    def read_health_history(self, prefix: str) -> HealthHistory:
-        self._raise_if_broken()
-        return self.health_histories.get(prefix, HealthHistory())
-
-    def write_health_history(self, prefix: str, history: HealthHistory) -> bool:
-        self._raise_if_broken()
-        self.health_histories[prefix] = history
-        return True
-
-    def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
-        self._raise_if_broken()
-        self.refreshes_read[prefix] = self.refreshes.get(prefix, RefreshRecord())
-        return self.refreshes_read[prefix]
-
-    def write_last_instance_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
-        self._raise_if_broken()
-        if self.refreshes.get(prefix, RefreshRecord()) != self.refreshes_read.get(prefix):
-            return False
-        self.refreshes[prefix] = refresh
-        return True
-
-    def read_member_record(self, identity: Identity) -> MemberRecord | None:
-        self._raise_if_broken()
-        self.members_read[str(identity)] = self.members.get(str(identity))
-        return self.members_read[str(identity)]
-
-    def write_member_record_if_unchanged(self, identity: Identity, record: MemberRecord) -> bool:
-        unchanged = self.members.get(str(identity)) == self.members_read.get(str(identity))
-        if unchanged:
-            self.overwrite_member_record(identity, record)
-        return unchanged
-
-    def overwrite_member_record(self, identity: Identity, record: MemberRecord) -> None:
-        self._raise_if_broken()
-        self.members[str(identity)] = record
-
-    def read_legacy_records(
-        self, cluster: str
-    ) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
-        self._raise_if_broken()
-        return self.legacy_records
+    def _get_error_code(self) -> str:
+        return self.broken
 
     # --- The snapshot store ---
 
@@ -257,7 +157,9 @@ class FakeBucket:
     # The real method decides which objects count as snapshots of the cluster.
     _list_snapshots_oldest_first: ClassVar[Any] = SnapshotStore._list_snapshots_oldest_first
 
-    def _list_objects(self, prefix: str) -> list[dict[str, Any]]:
+    def _list_objects(self, prefix: str, key: str = "Contents", **options: str) -> list[dict[str, Any]]:
+        if "/snapshots/" not in prefix:
+            return super()._list_objects(prefix, key, **options)
         self._raise_if_broken()
         return [
             {"Key": name, "LastModified": position}
@@ -348,28 +250,6 @@ class FakeBucket:
     def presign_get(self, uri: str) -> str:
         self._raise_if_broken()
         return f"https://archive/{uri.removeprefix('s3://')}?signed={next(self.numbers)}"
-
-    # --- The key store ---
-
-    def read_pki_object(self, cluster: str, name: str) -> bytes | None:
-        key = f"{cluster}/{name}"
-        self.key_store_read[key] = self.read_object_from_other_bucket(key)
-        return self.key_store_read[key]
-
-    def write_encrypted_pki_object(self, cluster: str, name: str, document: bytes) -> None:
-        self._raise_if_broken()
-        self.key_store[f"{cluster}/{name}"] = document
-
-    def replace_pki_object_if_unchanged(self, cluster: str, name: str, document: bytes) -> bool:
-        key = f"{cluster}/{name}"
-        if self.key_store.get(key) is not self.key_store_read.get(key):
-            return False
-        self.write_encrypted_pki_object(cluster, name, document)
-        return True
-
-    def read_object_from_other_bucket(self, location: str) -> bytes | None:
-        self._raise_if_broken()
-        return self.key_store.get(location)
 
     def _raise_if_broken(self) -> None:
         if self.broken:

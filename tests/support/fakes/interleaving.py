@@ -5,10 +5,11 @@ from __future__ import annotations
 from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import count
 from threading import Event, current_thread
+from typing import Any
 
 import pytest
 
-from etcd_resize.model.restart_lock import RestartLock
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from tests.support.fakes.outage_scenario import Scenario
 
 MAX_LOCK_READS = 3
@@ -30,7 +31,7 @@ class Interleaving:
         self._points, self._lock_reads = count(), count(1)
         self._is_suspended, self._may_continue = Event(), Event()
         self._second_run: Future[None] | None = None
-        self._read_lock, self._has_first_read_lock = self._world.bucket.read_restart_lock, False
+        self._get_object, self._has_first_read_lock = self._world.bucket.s3.get_object, False
 
     def run(self) -> bool:
         """Run both commands, and return whether the first has reached the point at which the second starts."""
@@ -38,7 +39,7 @@ class Interleaving:
             patch.setattr(self._scenario, "seconds_between_commands", 0.0)
             patch.setattr(self._world, "before_step", self._start_second_at_point)
             patch.setattr(self._world, "after_step", self._suspend_second_if_member_is_down)
-            patch.setattr(self._world.bucket, "read_restart_lock", self._read_lock_after_hooks)
+            patch.setattr(self._world.bucket.s3, "get_object", self._get_object_after_hooks)
             try:
                 self._scenario.try_run(self._first)
             finally:
@@ -68,12 +69,19 @@ class Interleaving:
         if self._world.etcd.down and not self._second.startswith(("resize", "replace")):
             self._suspend_second()
 
-    def _read_lock_after_hooks(self, prefix: str) -> RestartLock:
+    def _get_object_after_hooks(self, **request: str) -> dict[str, Any]:
+        prefix, _, name = request["Key"].rpartition("/")
+        if name == RESTART_LOCK_OBJECT_NAME:
+            self._switch_commands_before_lock_read(
+                self._world.bucket.restart_locks.get(prefix, RestartLock())
+            )
+        return self._get_object(**request)
+
+    def _switch_commands_before_lock_read(self, lock: RestartLock) -> None:
         if current_thread() is not self._first_thread:
-            is_held_by_first = self._has_first_read_lock and self._read_lock(prefix).until
+            is_held_by_first = self._has_first_read_lock and lock.until
             if is_held_by_first and next(self._lock_reads) >= MAX_LOCK_READS:
                 self._suspend_second()
         elif not self._has_first_read_lock:
             self._start_second_at_point()
             self._has_first_read_lock = True
-        return self._read_lock(prefix)

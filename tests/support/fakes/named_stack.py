@@ -79,7 +79,7 @@ class NamedStack(FakeStack):
             patch.multiple(
                 network,
                 HostedZone=self.route53.open_zone,
-                StateStore=lambda _: self.bucket,
+                StateStore=lambda _: self.bucket.open_store(),
                 RETRY_TIMEOUT_SECONDS=0,
             ),
             suppress(Refused),  # The function reports each Delete as successful.

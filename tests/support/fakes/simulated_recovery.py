@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any, cast
 
-from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.errors import EtcdResizeError, Retryable
@@ -35,8 +34,7 @@ from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import StoredMember
-from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
-from etcd_resize.model.serialization import from_dict, to_dict, to_json
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize.recovery.isolation import handle_isolation_request
@@ -377,26 +375,6 @@ class SimulatedLambda:
         return handle_recovery_request(self.world.create_services(), event["recover"], self.world.budget)
 
 
-@dataclass
-class SimulatedS3:
-    """The command's client of S3. It shares the lock for restarts with the functions, and stores nothing else."""
-
-    world: FakeStack
-
-    def get_object(self, **request: str) -> dict[str, Any]:
-        prefix, _, name = request["Key"].rpartition("/")
-        if name != RESTART_LOCK_OBJECT_NAME:
-            raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
-        body = to_json(self.world.bucket.read_restart_lock(prefix))
-        return {"Body": io.BytesIO(body.encode()), "ETag": body}
-
-    def put_object(self, **request: Any) -> dict[str, str]:
-        prefix, _, name = request["Key"].rpartition("/")
-        if name == RESTART_LOCK_OBJECT_NAME:
-            self.world.bucket.write_restart_lock(prefix, from_dict(RestartLock, json.loads(request["Body"])))
-        return {"ETag": request["Body"].decode()}
-
-
 class SimulatedInstanceControl(InstanceControl):
     """EC2 and the agents of a simulated stack."""
 
@@ -470,7 +448,7 @@ class FakeOperations(StackOperations):
             cast(
                 "Account",
                 SimpleNamespace(
-                    client=lambda name: SimulatedS3(world) if name == "s3" else SimulatedLambda(world)
+                    client=lambda name: world.bucket.s3 if name == "s3" else SimulatedLambda(world)
                 ),
             ),
             Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {"SnapshotsBucket": "bucket"}),

@@ -2,17 +2,54 @@
 
 from __future__ import annotations
 
+import json
+import marshal
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future
-from contextlib import contextmanager
-from functools import lru_cache
-from typing import Any
+from contextlib import contextmanager, suppress
+from dataclasses import is_dataclass
+from functools import cache, lru_cache, partial
+from typing import Any, get_origin
 from unittest.mock import patch
 
 from etcd_resize.instance import userdata
+from etcd_resize.model import serialization
 
 _cached_render = lru_cache(1000)(userdata.render)
 _cached_encode = lru_cache(1000)(userdata.encode)
+_build_decoder = serialization._build_decoder
+# The product's own cache must not keep the caching decoders after the patches have ended.
+_build_field_decoders = cache(serialization._build_field_decoders.__wrapped__)
+MAX_CACHED_VALUES = 500
+"""How many deserialized values of each type are kept."""
+
+
+@cache
+def _build_caching_decoder(annotation: Any) -> Callable[[Any], Any]:
+    """Build the product's decoder for a type, with a cache for records and tuples."""
+    decode = _build_decoder(annotation)
+    is_composite = is_dataclass(annotation) or get_origin(annotation) is tuple
+    return partial(_decode_once, decode, {}) if is_composite else decode
+
+
+def _decode_once(decode: Callable[[Any], Any], results: dict[bytes, Any], data: Any) -> Any:
+    """Decode a JSON value, and reuse the result for the same value if no part of the result is mutable."""
+    try:
+        key = marshal.dumps(data, 2)  # Unlike a comparison, this tells 1 from 1.0 and from True.
+    except ValueError:
+        return decode(data)
+    if (result := results.get(key)) is None:
+        result = decode(data)
+        if len(results) >= MAX_CACHED_VALUES:
+            results.clear()
+        with suppress(TypeError):
+            hash(result)
+            results[key] = result
+    return result
+
+
+def _dump_json_without_indentation(record: object) -> bytes:
+    return json.dumps(record, sort_keys=True).encode()
 
 
 class SynchronousExecutor(Executor):
@@ -34,11 +71,18 @@ def speed_up_fake_stacks() -> Iterator[None]:
     The fake clock advances only while the code sleeps, so a longer poll interval means fewer polls of the cluster.
     The UserData of an instance depends only on its settings, so it is rendered and compressed once for all tests.
     Fakes respond immediately, so they need no threads.
+
+    The functions read the same records again and again, so each is deserialized once. The stores write their JSON
+    without indentation, for which Python would use its slow encoder.
     """
     with (
         patch("etcd_resize.engine.control_loop.POLL_INTERVAL_SECONDS", 2.0),
         patch("etcd_resize.instance.userdata.render", _cached_render),
         patch("etcd_resize.instance.userdata.encode", _cached_encode),
         patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),
+        patch.multiple(
+            serialization, _build_decoder=_build_caching_decoder, _build_field_decoders=_build_field_decoders
+        ),
+        patch("etcd_resize.aws.bucket._dump_json", _dump_json_without_indentation),
     ):
         yield

@@ -157,12 +157,13 @@ class FakeStack(FakeCloudFormation):
             self.etcd.probe_ports,
             self.resolve_name,
         )
+        store = self.bucket.open_store()
         return Services(
             proxy=ProxyClient(create_invoker(lambda: inside), self.clock),
-            state_store=self.bucket,
+            state_store=store,
             snapshots=self.bucket,
             restore_folder=self.bucket,
-            key_store=self.bucket,
+            key_store=store,
             instances=self.instances,
             images=self.images,
             stacks=self.stacks,

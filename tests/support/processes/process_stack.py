@@ -99,12 +99,13 @@ def create_services_with_fake_aws(
     bucket: FakeBucket, instances: FakeInstances, clock: Clock = time, stacks: FakeStacks | None = None
 ) -> Services:
     """Return services for the function in which AWS is fake, but etcd and the instances are real."""
+    store = bucket.open_store()
     return Services(
         in_process_proxy.create_proxy_client(bucket.upload_snapshot, clock),
+        store,
         bucket,
         bucket,
-        bucket,
-        bucket,
+        store,
         instances,
         FakeImages(),
         stacks or FakeStacks(),

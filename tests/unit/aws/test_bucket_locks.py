@@ -1,19 +1,11 @@
-"""Test both locks on the real ``StateStore``, with a rival that writes between a read and the next write.
-
-``FakeBucket`` is one object for all invocations, so it cannot tell which version each of them has read.
-"""
+"""Test both locks on the real ``StateStore``, with a rival that writes between a read and the next write."""
 
 from __future__ import annotations
 
-import hashlib
-import io
-from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.errors import Overtaken, Retryable
@@ -23,46 +15,23 @@ from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.safety import Verdict
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.s3 import FakeS3
+from tests.support.fakes.stack import FakeStack
 
 SAFE_STEP = Mock(needs_lock=True, members=(), judge=Verdict)
 
 
-class ConditionalS3:
-    """A fake boto3 S3 client that evaluates the preconditions of a write."""
-
-    def __init__(self) -> None:
-        self._objects: dict[str, bytes] = {}
-        self.before_next_write: Callable[[], object] = lambda: None
-
-    def get_object(self, **request: str) -> dict[str, Any]:
-        if not (etag := self._compute_etag(request["Key"])):
-            raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
-        return {"Body": io.BytesIO(self._objects[request["Key"]]), "ETag": etag}
-
-    def put_object(self, **request: Any) -> dict[str, str]:
-        callback, self.before_next_write = self.before_next_write, lambda: None
-        callback()
-        etag = self._compute_etag(request["Key"])
-        if request.get("IfMatch", etag) != etag or ("IfNoneMatch" in request and etag):
-            raise ClientError({"Error": {"Code": "PreconditionFailed"}}, "PutObject")
-        self._objects[request["Key"]] = request["Body"]
-        return {"ETag": self._compute_etag(request["Key"])}
-
-    def _compute_etag(self, key: str) -> str:
-        return hashlib.sha256(self._objects[key]).hexdigest() if key in self._objects else ""
-
-
-def open_store(s3: ConditionalS3) -> StateStore:
+def open_store(s3: FakeS3) -> StateStore:
     return StateStore("bucket", client=s3)
 
 
-def create_gate(s3: ConditionalS3, holder: str) -> Gate:
+def create_gate(s3: FakeS3, holder: str) -> Gate:
     return Gate(open_store(s3), STATE_PREFIX, FakeClock(), holder)
 
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_only_one_of_two_operations_that_see_a_free_lock_acquires_it(*, exists: bool) -> None:
-    s3 = ConditionalS3()
+    s3 = FakeS3()
     if exists:
         open_store(s3).write_restart_lock(STATE_PREFIX, RestartLock())
     s3.before_next_write = lambda: create_gate(s3, "the rival").reserve(SAFE_STEP)
@@ -71,7 +40,7 @@ def test_only_one_of_two_operations_that_see_a_free_lock_acquires_it(*, exists: 
 
 
 def test_step_is_not_admitted_if_the_lock_is_taken_over_during_its_renewal() -> None:
-    s3 = ConditionalS3()
+    s3 = FakeS3()
     holder = create_gate(s3, "a restart")
     rollback = replace(create_gate(s3, "a rollback"), may_overtake=lambda: True)
     holder.reserve(SAFE_STEP)
@@ -82,7 +51,7 @@ def test_step_is_not_admitted_if_the_lock_is_taken_over_during_its_renewal() -> 
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_state_of_a_later_event_is_not_overwritten_even_after_it_was_read(*, exists: bool) -> None:
-    s3 = ConditionalS3()
+    s3 = FakeS3()
     earlier, later = open_store(s3), open_store(s3)
     version = earlier.write_state(STATE_PREFIX, State(cluster_id=1), "") if exists else ""
     later.write_state(STATE_PREFIX, State(cluster_id=2), version)
@@ -90,3 +59,12 @@ def test_state_of_a_later_event_is_not_overwritten_even_after_it_was_read(*, exi
     with pytest.raises(Overtaken):
         earlier.write_state(STATE_PREFIX, State(cluster_id=3), version)
     assert later.read_state(STATE_PREFIX)[0].cluster_id == 2
+
+
+def test_only_one_of_two_invocations_on_a_fake_stack_wins_the_lock() -> None:
+    world = FakeStack()
+    first, second = (world.create_services().state_store for _ in range(2))
+    assert first.read_restart_lock(STATE_PREFIX) == second.read_restart_lock(STATE_PREFIX)
+    assert first.write_restart_lock(STATE_PREFIX, RestartLock(1.0))
+    assert not second.write_restart_lock(STATE_PREFIX, RestartLock(2.0))
+    assert world.bucket.restart_locks == {STATE_PREFIX: RestartLock(1.0)}

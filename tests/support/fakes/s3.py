@@ -1,0 +1,98 @@
+"""Simulate S3 in memory, for the product's own stores. This module has S3's rules, and none of the product's."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from types import SimpleNamespace
+from typing import Any
+
+from botocore.exceptions import ClientError
+
+BUCKET_NAME = "bucket"
+_HTTP_STATUSES = {
+    "AccessDenied": HTTPStatus.FORBIDDEN,
+    "NoSuchBucket": HTTPStatus.NOT_FOUND,
+    "NoSuchKey": HTTPStatus.NOT_FOUND,
+    "PreconditionFailed": HTTPStatus.PRECONDITION_FAILED,
+}
+
+
+class NoSuchKey(ClientError):  # type: ignore[misc]
+    """The exception that a boto3 client offers as ``exceptions.NoSuchKey``."""
+
+
+@dataclass
+class FakeS3:
+    """A boto3 S3 client that evaluates the preconditions of a write. It keeps no earlier versions of an object."""
+
+    objects: dict[str, bytes] = field(default_factory=dict)
+    """The objects of the stack's bucket by key, and those of other buckets by ``<bucket>/<key>``."""
+    get_error_code: Callable[[], str] = field(default=str, repr=False, compare=False)
+    """Returns the code with which each call fails, or an empty string."""
+    before_next_write: Callable[[], object] | None = None
+    """A hook that runs once, between a writer's read and its write."""
+
+    exceptions = SimpleNamespace(NoSuchKey=NoSuchKey)
+
+    def get_object(self, **request: str) -> dict[str, Any]:
+        self._raise_if_broken("GetObject")
+        key = _get_location(request)
+        if key not in self.objects:
+            raise _build_error("NoSuchKey", "GetObject")
+        return {"Body": io.BytesIO(self.objects[key]), "ETag": self.compute_etag(key)}
+
+    def put_object(self, **request: Any) -> dict[str, str]:
+        if hook := self.before_next_write:
+            self.before_next_write = None
+            hook()
+        self._raise_if_broken("PutObject")
+        key = _get_location(request)
+        etag = self.compute_etag(key)
+        if "IfMatch" in request and not etag:
+            raise _build_error("NoSuchKey", "PutObject")
+        if request.get("IfMatch", etag) != etag or ("IfNoneMatch" in request and etag):
+            raise _build_error("PreconditionFailed", "PutObject")
+        self.objects[key] = request["Body"]
+        return {"ETag": self.compute_etag(key)}
+
+    def get_paginator(self, operation: str) -> FakeS3:
+        assert operation == "list_objects_v2"
+        return self
+
+    def paginate(self, **request: str) -> Iterator[dict[str, Any]]:
+        """List the stack's bucket. A delimiter groups the keys that have it after the prefix."""
+        self._raise_if_broken("ListObjectsV2")
+        prefix, delimiter = request["Prefix"], request.get("Delimiter")
+        names = sorted(key.removeprefix(prefix) for key in self.objects if key.startswith(prefix))
+        nested = {name for name in names if delimiter and delimiter in name}
+        folders = sorted({f"{prefix}{name.split(delimiter)[0]}{delimiter}" for name in nested})
+        yield {
+            "Contents": [{"Key": prefix + name} for name in names if name not in nested],
+            "CommonPrefixes": [{"Prefix": folder} for folder in folders],
+        }
+
+    def compute_etag(self, key: str) -> str:
+        """Return the ETag of an object, or an empty string if the object does not exist."""
+        body = self.objects.get(key)
+        return "" if body is None else f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
+
+    def _raise_if_broken(self, operation: str) -> None:
+        if code := self.get_error_code():
+            raise _build_error(code, operation)
+
+
+def _get_location(request: dict[str, str]) -> str:
+    return request["Key"] if request["Bucket"] == BUCKET_NAME else f"{request['Bucket']}/{request['Key']}"
+
+
+def _build_error(code: str, operation: str) -> ClientError:
+    status = _HTTP_STATUSES.get(code, HTTPStatus.SERVICE_UNAVAILABLE)
+    response = {
+        "Error": {"Code": code, "Message": status.phrase},
+        "ResponseMetadata": {"HTTPStatusCode": status.value},
+    }
+    return (NoSuchKey if code == "NoSuchKey" else ClientError)(response, operation)
