@@ -401,9 +401,8 @@ def test_instances_left_by_rollback_are_reported_only_if_their_data_is_not_neede
     ] == ["i-4"]
     assert not get_recommended_command(healthy_report, *instances[:3])
     assert not get_recommended_command(healthy_report, *instances, status="UPDATE_IN_PROGRESS")
-    assert "i-4" not in get_recommended_command(
-        build_health_report(*HEALTHY_MEMBERS[:2], build_member(3, **UNREACHABLE)), *instances
-    )
+    degraded_report = build_health_report(*HEALTHY_MEMBERS[:2], build_member(3, **UNREACHABLE))
+    assert not find_orphaned_instances(parse_situation(degraded_report, instances))
 
 
 def test_global_options_are_not_inserted_into_etcdctl_commands() -> None:

@@ -18,6 +18,7 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.divergence import IsolationRequest
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.serialization import to_dict
@@ -222,6 +223,26 @@ def test_majority_keeps_getting_snapshots_but_a_minority_gets_none() -> None:
             world.run("etcd-resize snapshot")
 
 
+def test_saved_database_is_recorded_although_a_health_check_writes_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = DivergingStack()
+    world.restore_by_hand(1)
+    histories, write_history, results = world.bucket.health_histories, world.bucket.write_health_history, []
+
+    def write_after_rival(prefix: str, history: HealthHistory) -> bool:
+        if not any(divergence.snapshot for divergence in history.divergences):
+            return write_history(prefix, history)
+        if not results:
+            histories[prefix] = HealthHistory(history.cluster_id)
+        results.append(write_history(prefix, history))
+        return results[-1]
+
+    monkeypatch.setattr(world.bucket, "write_health_history", write_after_rival)
+    world.run("etcd-resize repair")
+    assert results[:2] == [False, True]
+
+
 def test_healing_leaves_a_split_member_alone_even_after_it_has_gone_silent() -> None:
     world = DivergingStack()
     world.restore_by_hand(1)
@@ -231,7 +252,7 @@ def test_healing_leaves_a_split_member_alone_even_after_it_has_gone_silent() -> 
 
     assert "etcd-1 may have writes that the cluster lacks" in world.run_health_checks(7)
 
-    assert instance in world.instances.stopped
+    assert world.instances.power_actions == []
     assert not world.stacks.updates
     with pytest.raises(CommandError, match="the agent of etcd-1 does not answer"):
         world.run("etcd-resize repair")

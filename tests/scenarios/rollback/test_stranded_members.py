@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from unittest.mock import Mock
+from itertools import chain, repeat
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
@@ -222,6 +223,17 @@ def test_members_that_cannot_leave_a_joined_cluster_keep_their_instances(
     monkeypatch.undo()
     world.delete()
     assert (world.list_member_names(), world.instances.protected) == (["m1"], set())
+
+
+def test_failed_protection_of_members_that_cannot_leave_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1"}, settings={"ProtectMachines": "false"})
+    members = world.create_cluster(2)
+    make_proxy_unreachable(monkeypatch)
+    outcomes = chain([Refused("Unavailable", remedy="")], repeat(DEFAULT))
+    monkeypatch.setattr(world.instances, "protect", Mock(wraps=world.instances.protect, side_effect=outcomes))
+    with pytest.raises(Refused):
+        world.send_cluster_event(members, action="Delete")
+    assert are_protected(world, members)
 
 
 def test_failed_creation_keeps_its_instances_until_it_has_its_last_snapshot(

@@ -182,3 +182,12 @@ def test_warning_about_the_shared_certificate_outlasts_its_expiry_and_later_rene
         assert is_alarm_firing(world)
     assert not follow_warnings(world)
     assert not is_alarm_firing(world)
+
+
+def test_expired_ca_does_not_become_the_signer_again() -> None:
+    world = create_stack_with_ca(create_ca(100))
+    world.resize(1, TlsAuthorities="1,2")
+    world.resize(1, TlsAuthorities="2,1")
+    advance_and_renew(world, 101)
+    assert not world.deploy(1, TlsAuthorities="1,2").ok
+    assert json.loads(world.bucket.key_store["etcd/pki/authority"])["trusted"] == [2, 1]
