@@ -273,6 +273,7 @@ def test_only_one_of_two_concurrent_reports_acts(
             return size.pop()(name)
         monkeypatch.undo()
         before = read(name)
+        fleet.world.clock.now += 0.001  # At the same instant, both checks would write the same record.
         second.append(fleet.run_refresh_check())
         return before
 

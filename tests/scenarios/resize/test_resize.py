@@ -14,8 +14,8 @@ from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Health, Identity, Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.crashes import take_over_stack_lock
 from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.stack import STABILIZATION_SECONDS, FakeStack
 
 
@@ -76,7 +76,7 @@ def test_overtaken_event_takes_no_further_step_even_if_that_step_stores_nothing(
 
     def overtake_once_the_learner_has_started() -> None:
         if any(member.is_learner and member.started for member in world.etcd.members):
-            world.bucket.write_state(STATE_PREFIX, *world.bucket.read_state(STATE_PREFIX))
+            take_over_stack_lock(world)
 
     world.clock.ticks.append(overtake_once_the_learner_has_started)
     with pytest.raises(Overtaken):

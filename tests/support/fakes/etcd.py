@@ -181,11 +181,13 @@ class FakeCluster:
         )
 
     def are_connected(self, first: int, second: int) -> bool:
-        return not {(first, second), (second, first)} & self.broken_links
+        return (first, second) not in self.broken_links and (second, first) not in self.broken_links
 
     def _find_leader(self) -> int:
         """Return the ID of a voter that reaches a majority, preferably the current leader, or 0 if there is none."""
         running, needed = [voter.id for voter in self.running_voters], compute_quorum_size(len(self.voters))
+        if not self.broken_links and self.leader in running:  # This shortcut saves time in most tests.
+            return self.leader if len(running) >= needed else 0
         for candidate in sorted(running, key=lambda voter: voter != self.leader):
             if sum(self.are_connected(candidate, voter) for voter in running) >= needed:
                 return candidate

@@ -6,6 +6,7 @@ import hashlib
 import io
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
 from http import HTTPStatus
 from types import SimpleNamespace
 from typing import Any
@@ -78,11 +79,16 @@ class FakeS3:
     def compute_etag(self, key: str) -> str:
         """Return the ETag of an object, or an empty string if the object does not exist."""
         body = self.objects.get(key)
-        return "" if body is None else f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
+        return "" if body is None else _hash_body(body)
 
     def _raise_if_broken(self, operation: str) -> None:
         if code := self.get_error_code():
             raise _build_error(code, operation)
+
+
+@lru_cache(256)
+def _hash_body(body: bytes) -> str:
+    return f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
 
 
 def _get_location(request: dict[str, str]) -> str:

@@ -17,6 +17,7 @@ from etcd_resize.model import serialization
 
 _cached_render = lru_cache(1000)(userdata.render)
 _cached_encode = lru_cache(1000)(userdata.encode)
+_cached_parse_json_object = lru_cache(256)(serialization.parse_json_object)
 _build_decoder = serialization._build_decoder
 # The product's own cache must not keep the caching decoders after the patches have ended.
 _build_field_decoders = cache(serialization._build_field_decoders.__wrapped__)
@@ -84,5 +85,6 @@ def speed_up_fake_stacks() -> Iterator[None]:
             serialization, _build_decoder=_build_caching_decoder, _build_field_decoders=_build_field_decoders
         ),
         patch("etcd_resize.aws.bucket._dump_json", _dump_json_without_indentation),
+        patch("etcd_resize.aws.bucket.parse_json_object", _cached_parse_json_object),
     ):
         yield

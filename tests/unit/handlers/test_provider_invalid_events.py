@@ -34,6 +34,7 @@ from tests.support.fakes.events import (
     build_member_properties,
 )
 from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stack_history import FakeStackHistory
 
 EVENT_COUNT = 50 * settings().max_examples
 SECRET = "X-Amz-Signature=0123456789abcdef"  # noqa: S105 — what must never be in a log
@@ -142,6 +143,8 @@ def test_bad_events_are_answered_and_change_nothing(
     expected = 0
     initial_world = FakeStack()
     assert initial_world.create_cluster(2) == EXISTING_MEMBERS
+    # These events have no turns, so a history would show them as late.
+    initial_world.stacks.history = FakeStackHistory()
     world = deepcopy(initial_world)
     for number in range(EVENT_COUNT):
         if answers and answers[-1]["Status"] == "SUCCESS":  # a failed event changes nothing
