@@ -1,5 +1,5 @@
-# Each target is one task, and `make` alone lists them. All output goes into .venv, .tools, .playground and build. No
-# target needs an activated virtual environment. These variables change the defaults:
+# Each target is one task, and `make` alone lists the everyday ones. All output goes into .venv, .tools, .playground
+# and build. No target needs an activated virtual environment. These variables change the defaults:
 #
 #   PYTHON=/path/to/python3     the Python interpreter
 #   ETCD_VERSION=3.7.5          the etcd version of the tests and of process machines
@@ -22,7 +22,7 @@ SOURCES := etcd_resize_cli functions layers playground tests scripts bench examp
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml prefix-role.yaml $(wildcard examples/*.yaml)
 AGENT := functions/etcd_resize/instance/on_instance
 OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
-LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go $(OLDER_PATRONIS))
+LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks coverage audit proto runtime clients go $(OLDER_PATRONIS))
 MACHINES := process
 DEMO := resize
 # Empty here, so that a variable of this common name in the environment has no effect.
@@ -46,6 +46,7 @@ export PYTHON
 # clone.
 WORKERS := 2
 TEST = @$(PY) -m pytest -rfEs --durations 15 --numprocesses $(WORKERS) --no-loadscope-reorder
+UNIT_TESTS := not integration and not stack and not artifact and not ci and not long
 
 # Many tests of these two targets mostly wait for timeouts, so a third worker keeps two processors busy. More than three
 # clusters at once overload two processors, and the real clients then miss their timeouts of a few seconds.
@@ -60,17 +61,17 @@ tools: $(ENVIRONMENTS) .tools/etcd/stamp ## install the Python packages, sam, th
 		{ echo "tools: this checkout has $$($(PY) -V). To reinstall everything with another Python, run make clean first" >&2; exit 1; }
 
 .PHONY: demo
-demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade, adopt; MACHINES=container
+demo: tools ## resize a real cluster here; DEMO=replace, upgrade or adopt
 	@test $(DEMO) != upgrade || $(MAKE) etcd-versions || true
 	@$(PY) $(if $(filter adopt,$(DEMO)),-m playground.demo.adopt,-m playground.demo --demo $(DEMO) --machines $(MACHINES)) $(PLAYGROUND_OPTIONS)
 
 # The tests of the IAM policies import the playground's policy evaluator from .tools/cloud.
 .PHONY: test-unit
 test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no sam and no network
-	$(TEST) -m "not integration and not stack and not artifact and not ci and not long"
+	$(TEST) -m "$(UNIT_TESTS)"
 
 .PHONY: test
-test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
+test: tools ## run the quick tests, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"
 
@@ -78,7 +79,7 @@ test: tools ## run the tests that need neither root nor validators, with real et
 SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
 
 .PHONY: check
-check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, shellcheck, shfmt, cfn-lint, checkov, and the compatibility check against earlier releases
+check: .venv/stamp .tools/checks/stamp ## run the linters, the type checker and the compatibility check
 	@.venv/bin/ruff check $(SOURCES)
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
@@ -96,13 +97,13 @@ format: .venv/stamp ## format the code and apply ruff's automatic fixes
 	@.venv/bin/ruff format $(SOURCES)
 
 .PHONY: pages
-pages: parameters commands outputs errors patroni-steps permissions costs licences ## generate all pages that are derived from the code and the templates
+pages: parameters commands outputs errors patroni-steps permissions costs licences ## generate the reference pages from the code and the templates
 
 # The samconfig.toml of release 0.8 deploys from this folder. layers/build.py links sam's default folder to it.
 BUILD_DIR := .aws-sam/run-make-build-first
 
 .PHONY: build
-build: .tools/sam/stamp ## build the functions and layers for sam deploy, and install etcd-resize next to sam
+build: .tools/sam/stamp ## build the stack for sam deploy, and install etcd-resize
 	@rm -rf .aws-sam
 	@echo "build: the functions and their packages"
 	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
@@ -117,7 +118,12 @@ clean: ## remove everything that the other targets have created
 
 # A line that starts with ##@ begins a group. The text after a target's ## describes the target.
 .PHONY: help
-help: ## list the targets
+help: ## list the everyday targets
+	@awk -F ':.*## ' '/^##@ / && groups++ {exit} /^[a-z-]+:.*## / {printf "  %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@printf '\nRun make help-all for more tests, the playground, releases and benchmarks.\n'
+
+.PHONY: help-all
+help-all: ## list all targets in groups
 	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 ##@ More tests
@@ -129,7 +135,7 @@ test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root 
 	$(TEST) -m "ci and not long"
 
 .PHONY: test-long
-test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
+test-long: tools .tools/coverage/stamp ## run the remaining tests before a release, with more Hypothesis examples
 	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
@@ -140,16 +146,22 @@ test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots 
 	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
-# pytest matches these words against the names of both files and tests. The second list removes accidental matches.
-SYSTEM_TESTS := test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template \
-	or test_crl_is_stored_as_der or test_log_level_cannot_hide_lines
-NOT_SYSTEM_TESTS := test_etcd_users.py or test_etcd_proxy.py or test_etcd_resize or test_build_is_reproducible \
-	or test_etcd_setting_is_passed or test_etcd_from_base_user_data or test_etcd_release_is_refused
-
 .PHONY: test-system
 test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
-	@.tools/system/bin/python -m pytest -rfEs -m "not ci and not long" \
-		-k "($(SYSTEM_TESTS)) and not ($(NOT_SYSTEM_TESTS))"
+	@.tools/system/bin/python -m pytest -rfEs -m "system_python and not ci and not long"
+
+.PHONY: test-properties
+test-properties: .venv/stamp .tools/cloud/stamp ## run the property-based tests on the fakes, with more examples
+	$(TEST) -m "hypothesis and not integration and not stack and not artifact" --hypothesis-profile=many $(OPTIONS)
+
+.PHONY: coverage
+coverage: PY := .tools/coverage/bin/python
+coverage: .venv/stamp .tools/cloud/stamp .tools/coverage/stamp ## show the lines and branches that make test-unit misses, also in build/coverage
+	$(TEST) -m "$(UNIT_TESTS)" --cov --cov-report term --cov-report html $(OPTIONS)
+
+.PHONY: mutations
+mutations: .venv/stamp .tools/cloud/stamp .tools/coverage/stamp ## find guards that no test protects; OPTIONS=planning/safety.py or '--sample 50 --seed 7'
+	@.tools/coverage/bin/python -m scripts.mutations $(OPTIONS)
 
 .PHONY: sequences
 sequences: .venv/stamp ## run random sequences of updates on the fakes for ten minutes; OPTIONS='--minutes 30' or '--seeds 7'
@@ -243,6 +255,10 @@ lock: $(INSTALLER) ## update the pinned package versions and their hashes
 			--custom-compile-command 'make lock' $$name.in --output-file $$name.txt || exit 1; \
 	done
 
+.PHONY: audit
+audit: .tools/audit/stamp ## look up the known vulnerabilities of the layers' packages; needs internet access
+	@.tools/audit/bin/pip-audit --strict --disable-pip --requirement layers/requirements.txt --requirement layers/certificates.txt $(OPTIONS)
+
 .PHONY: etcd-sums
 etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with the published ones
 	@$(PY) -m scripts.tools.etcd_sums
@@ -320,7 +336,7 @@ kubernetes: .tools/kubernetes/stamp ## download kube-apiserver and kubeadm for t
 vault: .tools/vault/stamp ## download Vault for the tests, if micromamba is installed
 
 .PHONY: actionlint
-actionlint: .tools/actionlint/stamp ## download the linter for the manual's example of a pipeline, if micromamba is installed
+actionlint: .tools/actionlint/stamp ## download the linter for GitHub's workflows, if micromamba is installed
 
 .PHONY: client-libraries
 client-libraries: .tools/clients/stamp .tools/jetcd/stamp .tools/node-etcd3/stamp ## download etcd's client libraries for Python, Java and Node; needs Maven and npm
@@ -348,6 +364,8 @@ $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 .tools/cloud/stamp: requirements/cloud.txt
 .tools/aws/stamp: requirements/aws.txt
 .tools/checks/stamp: requirements/checks.txt
+.tools/coverage/stamp: requirements/coverage.txt
+.tools/audit/stamp: requirements/audit.txt
 .tools/proto/stamp: requirements/proto.txt
 .tools/clients/stamp: requirements/clients.txt
 $(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
@@ -366,13 +384,14 @@ endif
 INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
-STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks proto clients system $(OLDER_PATRONIS))
+STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients system $(OLDER_PATRONIS))
 $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)
 	@$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
 		$(filter-out %/build.txt %.sh,$^)
 	@test $(@D) != .venv || echo ../../../../functions > "$$(echo .venv/lib/python*/site-packages)/etcd_resize.pth"
+	@test $(@D) != .tools/coverage || echo ../../../../../functions > "$$(echo $(@D)/lib/python*/site-packages)/etcd_resize.pth"
 	@test $(@D) != .tools/sam || for name in etcd-resize sam; do install -m 755 scripts/$$name.sh .tools/sam/bin/$$name; done
 	@touch $@
 

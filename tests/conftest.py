@@ -29,9 +29,9 @@ pytest.register_assert_rewrite("tests.support.stacks")
 _subnets = cycle(range(1, 256))
 
 settings.register_profile("few", deadline=None, max_examples=15, derandomize=True)
-settings.register_profile("many", deadline=None)
-"""``make test`` draws few examples, the same each time. ``make test-long`` draws many. There is no deadline, because a
-busy machine is not a failure."""
+settings.register_profile("many", deadline=None, derandomize=False)
+"""``make test`` draws few examples, the same each time. ``make test-long`` draws many new ones. There is no deadline,
+because a busy machine is not a failure."""
 
 FOLDERS_SLOWEST_FIRST = (
     "stack",

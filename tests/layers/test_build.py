@@ -14,6 +14,8 @@ from layers import build
 from playground.host.tools import ROOT
 from scripts.interface import files
 
+pytestmark = pytest.mark.system_python
+
 
 @pytest.fixture
 def bootstrap_script(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:

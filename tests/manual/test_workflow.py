@@ -1,9 +1,10 @@
-"""Check the workflow for GitHub Actions in the examples. tests/stack/deployment/test_pipeline.py runs its commands."""
+"""Check the workflows for GitHub Actions. tests/stack/deployment/test_pipeline.py runs the example's commands."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -23,9 +24,16 @@ def test_workflow_has_the_commands_of_the_guide() -> None:
 
 
 @pytest.mark.ci
-def test_actionlint_accepts_the_workflow() -> None:
+@pytest.mark.parametrize(
+    "path",
+    [ROOT / "examples/github-actions.yml", *sorted(ROOT.glob(".github/workflows/*"))],
+    ids=lambda path: path.name,
+)
+def test_actionlint_accepts_the_workflow(path: Path) -> None:
     linter = shutil.which("actionlint", path=TOOLS_DIR / "actionlint/bin") or shutil.which("actionlint")
     if not linter:
         pytest.skip("actionlint is missing: install micromamba, and run make actionlint")
-    result = subprocess.run([linter, "-"], input=WORKFLOW, capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        [linter, "-"], input=path.read_text(encoding="utf-8"), capture_output=True, text=True, check=False
+    )
     assert result.returncode == 0, result.stdout + result.stderr

@@ -6,6 +6,8 @@ import pytest
 
 from scripts.tools.debian import UnavailableError, render_sources_list
 
+pytestmark = pytest.mark.system_python
+
 APT_INDEX_TARGETS = """\
 bookworm|mirror://a/debian/|main|signed-by=/k.gpg trusted=$(TRUSTED)
 bookworm|mirror://a/debian/|main|signed-by=/k.gpg trusted=$(TRUSTED)

@@ -13,6 +13,8 @@ from playground.host import tools
 from scripts.tools import etcd
 from scripts.tools.debian import UnavailableError
 
+pytestmark = pytest.mark.system_python
+
 DEBIAN_ETCD_VERSION = next(iter(etcd.DEBIAN_RELEASES_BY_VERSION))
 
 

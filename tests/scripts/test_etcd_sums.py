@@ -9,6 +9,8 @@ import pytest
 from etcd_resize.etcd import releases
 from scripts.tools import etcd_sums
 
+pytestmark = pytest.mark.system_python
+
 
 @pytest.fixture
 def published(tmp_path: Path, served: str) -> str:

@@ -19,6 +19,8 @@ from scripts.interface.__main__ import (
 )
 from scripts.interface.names import extract_code_names, extract_declared_names, is_value_accepted
 
+pytestmark = pytest.mark.system_python
+
 CHECKOUT_FILES = files.read_checkout_files()
 PROMISED_INTERFACE_TEXT = PROMISED_FILE.read_text(encoding="utf-8")
 PARAMETERS = files.load_template(CHECKOUT_FILES, "template.yaml")["Parameters"]

@@ -11,6 +11,8 @@ import pytest
 from playground.host import tools
 from playground.machines import archives, containers
 
+pytestmark = pytest.mark.system_python
+
 
 def test_archive_has_official_layout_and_version_parameter_has_its_checksum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

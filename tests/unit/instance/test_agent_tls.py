@@ -257,6 +257,7 @@ def test_certificate_or_crl_that_etcd_could_not_use_is_refused(member: Member) -
     assert member.read_files() == before
 
 
+@pytest.mark.system_python
 def test_crl_is_stored_as_der(member: Member) -> None:
     """From 3.6 on, etcd cannot read a CRL in PEM format, and would refuse every connection."""
     member.send(member.certificate + member.build_crl(a=7.0))

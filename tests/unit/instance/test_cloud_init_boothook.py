@@ -202,6 +202,7 @@ def test_etcd_also_logs_to_the_journal(instance: FakeBoothookInstance) -> None:
 
 
 @pytest.mark.parametrize(("level", "used"), [("warn", None), ("fatal", None), ("debug", "debug")])
+@pytest.mark.system_python
 def test_log_level_cannot_hide_lines_that_agent_waits_for(
     instance: FakeBoothookInstance, level: str, used: str | None
 ) -> None:

@@ -12,6 +12,8 @@ from playground.host.tools import ROOT
 from scripts.interface import files
 from tests.support.checkout.templates import load_template
 
+pytestmark = pytest.mark.system_python
+
 NESTED_STACK_TYPE = "AWS::CloudFormation::Stack"
 
 

@@ -1,0 +1,31 @@
+name: Weekly
+
+on:
+  schedule:
+    - cron: "23 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  weekly:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [sequences, histories, test-properties, audit, test-unit]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        id: python
+        with:
+          python-version: "3.13" # Lambda runs this version, whereas .ci/run uses the system's.
+      - run: make "$TARGET"
+        env:
+          TARGET: ${{ matrix.target }}
+          PYTHON: ${{ steps.python.outputs.python-path }}
