@@ -25,12 +25,12 @@ from playground.client.profiles import PROFILES, apply_quota_profile
 from playground.host import tools
 from scripts.aws_trial.assumptions import (
     ASSUMPTIONS,
-    CLUSTER_STACK_NAME,
     Assumptions,
     list_unconfirmed_assumptions,
-    render_report,
     select_playground_assumptions,
 )
+from scripts.aws_trial.observations import CLUSTER_STACK_NAME
+from scripts.aws_trial.report import render_report
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
     INSTANCE_STACK_NAME,

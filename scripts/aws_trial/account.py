@@ -14,7 +14,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import find_stack
 from playground.client.account import PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
-from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event
+from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event
 
 POLL_INTERVAL_SECONDS = 2.0
 PROGRESS_INTERVAL_SECONDS = 30.0

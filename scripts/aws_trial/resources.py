@@ -19,7 +19,7 @@ from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError
 from scripts.aws_trial.account import TrialAccount
-from scripts.aws_trial.assumptions import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
+from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
 
 CLIENT_STACK_NAME = f"{CLUSTER_STACK_NAME}-client"
 DESCRIPTIONS_STACK_NAME = f"{CLUSTER_STACK_NAME}-descriptions"

@@ -26,19 +26,15 @@ from playground.client.profiles import PROFILES
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
 from scripts.aws_trial.account import TrialAccount
-from scripts.aws_trial.assumptions import (
-    ASSUMPTIONS,
-    Event,
-    Probe,
-    TrialObservations,
-    render_report,
-    select_playground_assumptions,
-)
-from scripts.aws_trial.descriptions import DescriptionRecord, probe_descriptions
-from scripts.aws_trial.event_dates import DatedEvent, probe_event_dates
-from scripts.aws_trial.probes import PARAMETER_VALUE
+from scripts.aws_trial.assumptions import ASSUMPTIONS, select_playground_assumptions
+from scripts.aws_trial.context import TRIAL_DIR
+from scripts.aws_trial.observations import DatedEvent, DescriptionRecord, Event, Probe, TrialObservations
+from scripts.aws_trial.report import render_report
 from scripts.aws_trial.resources import TrialResources
-from scripts.aws_trial.trial import TRIAL_DIR, Trial
+from scripts.aws_trial.subjects.descriptions import probe_descriptions
+from scripts.aws_trial.subjects.event_dates import probe_event_dates
+from scripts.aws_trial.subjects.ssm_parameters import PARAMETER_VALUE
+from scripts.aws_trial.trial import Trial
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 
 DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"

@@ -6,34 +6,22 @@ The stack is that of ``descriptions.yaml``. Its function writes a receipt for ea
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from typing import Any
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_history
 from etcd_resize.cloudformation.request import parse_signing_time
-from etcd_resize.planning.admission import list_turns
+from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.planning.admission import MAX_SIGNING_DELAY_SECONDS, MAX_SIGNING_LEAD_SECONDS, list_turns
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import get_stack
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
-from scripts.aws_trial.descriptions import start_update
+from scripts.aws_trial.checks import CheckResult
+from scripts.aws_trial.observations import DatedEvent, TrialObservations
+from scripts.aws_trial.subjects import descriptions
 
 DELIVERY_TIMEOUT_SECONDS = 180
-
-
-@dataclass(frozen=True)
-class DatedEvent:
-    """An event of the probe, with its turn in the stack's history."""
-
-    stack_status: str
-    """The stack's status at the start of the turn, or empty if the history has no turn for the event."""
-    distance: float | None
-    """The seconds from the start of the turn to the event's date, or None if either is missing."""
-
-    def __str__(self) -> str:
-        distance = "unknown" if self.distance is None else f"{self.distance:+.1f} s"
-        return f"{distance} in {self.stack_status or 'no turn'}"
 
 
 def probe_event_dates(account: Account, stack: str, bucket: str) -> list[DatedEvent]:
@@ -41,7 +29,7 @@ def probe_event_dates(account: Account, stack: str, bucket: str) -> list[DatedEv
     client = account.client("cloudformation")
     for is_cancelled in (True, False):
         watcher = StackWatcher(account, get_stack(account, stack))
-        start_update(client, stack, "slow")
+        descriptions.start_update(client, stack, "slow")
         if is_cancelled:
             wait_until(
                 lambda: _read_receipts(account, bucket),
@@ -70,3 +58,27 @@ def _read_receipts(account: Account, bucket: str) -> list[dict[str, Any]]:
         for entry in paginate(s3, "list_objects_v2", "Contents", Bucket=bucket, Prefix="receipts/")
     ]
     return sorted(receipts, key=lambda receipt: receipt["arrived_at"])
+
+
+def check_event_dates_fit_their_turns(facts: TrialObservations) -> CheckResult | None:
+    if (events := facts.dated_events) is None:
+        return None
+    has_all_turns = [event.stack_status for event in events] == [
+        StackStatus.UPDATE_IN_PROGRESS,
+        StackStatus.UPDATE_ROLLBACK_IN_PROGRESS,
+        StackStatus.UPDATE_IN_PROGRESS,
+    ]
+    are_dates_near = all(
+        event.distance is not None
+        and -MAX_SIGNING_LEAD_SECONDS <= event.distance < MAX_SIGNING_DELAY_SECONDS - 1
+        for event in events
+    )
+    return (
+        has_all_turns and are_dates_near,
+        f"from the turn's start to the date: {', '.join(map(str, events))}",
+    )
+
+
+def check_no_event_needs_fallback(facts: TrialObservations) -> CheckResult | None:
+    count = facts.fallback_count
+    return None if count is None else (count == 0, f"events without an open turn: {count}")

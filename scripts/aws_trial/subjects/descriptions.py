@@ -7,31 +7,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.model.records import STALE_STATUS_SECONDS
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import StackEvent, is_description_outdated, is_stack_event
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import get_stack
 from playground.host.threads import StoppableThread
+from scripts.aws_trial.checks import CheckResult
+from scripts.aws_trial.observations import DescriptionRecord, TrialObservations
 
 EXPECTED_OUTCOMES = ("UPDATE_COMPLETE", "UPDATE_ROLLBACK_FAILED", "UPDATE_ROLLBACK_COMPLETE")
 SAMPLE_INTERVAL_SECONDS = 0.5
-
-
-@dataclass(frozen=True)
-class DescriptionRecord:
-    """What the probe has seen."""
-
-    outcomes: list[str]
-    """The status in which each operation has ended, according to its events."""
-    statuses_with_outputs: set[str]
-    statuses_without_outputs: set[str]
-    ages: list[float]
-    """For each answer, how many seconds earlier the stack had left the described state, or 0 if it was current."""
 
 
 def start_update(cloudformation: Any, stack: str, value: str) -> None:
@@ -88,3 +78,29 @@ def compute_age(description: Mapping[str, Any], at: float, events: Sequence[Stac
             break
         superseded_at = event["Timestamp"].timestamp()
     return max(0.0, at - superseded_at)
+
+
+def check_settled_stack_has_outputs(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    hidden, shown = facts.descriptions.statuses_without_outputs, facts.descriptions.statuses_with_outputs
+    return (
+        not any(status.endswith("_COMPLETE") for status in hidden),
+        f"no outputs in {', '.join(sorted(hidden)) or 'no status'}; outputs in {', '.join(sorted(shown - hidden))}",
+    )
+
+
+def check_descriptions_become_current(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    ages = facts.descriptions.ages
+    return (
+        max(ages) < STALE_STATUS_SECONDS,
+        f"{sum(map(bool, ages))} of {len(ages)} answers were outdated, by up to {max(ages):.0f} s",
+    )
+
+
+def check_events_show_outcomes(facts: TrialObservations) -> CheckResult | None:
+    if facts.descriptions is None:
+        return None
+    return facts.descriptions.outcomes == [*EXPECTED_OUTCOMES], ", ".join(facts.descriptions.outcomes)
