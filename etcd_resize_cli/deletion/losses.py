@@ -112,7 +112,9 @@ def _describe_threat_to_other_members(
     """Yield what it costs the cluster's other members if the stack's voters are terminated without their removal."""
     if not assessment.report.members:
         state = unsaved_data.read_own_state(account, stack)
-        is_shared = stack.parameters.existing_endpoints or (state and state.external_endpoints)
+        is_shared = stack.parameters.existing_endpoints or unsaved_data.had_foreign_voters(
+            account, stack, state
+        )
         if is_shared and (state.members if state else stack.was_created):
             yield (
                 "Warning: it is unknown whether the stack's members still vote in a cluster with other members. Unless"
@@ -122,7 +124,8 @@ def _describe_threat_to_other_members(
     own = [voter for voter in assessment.voters if voter.is_own]
     others = join_names([voter for voter in assessment.voters if not voter.is_own])
     if not (own and others):
-        yield from _describe_remaining_cluster(assessment) if assessment.report.has_quorum else ()
+        if assessment.report.has_quorum:
+            yield from _describe_remaining_cluster(assessment)
         return
     if not assessment.report.has_quorum:
         cost = "may be left without a quorum for good, so that their cluster must be rebuilt"

@@ -21,7 +21,12 @@ from etcd_resize_cli.cloud.resource_inventory import KMS_KEY_TYPE
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS, build_removal_step
-from etcd_resize_cli.deletion.unsaved_data import list_remaining_instances, read_divergences, read_own_state
+from etcd_resize_cli.deletion.unsaved_data import (
+    had_foreign_voters,
+    list_remaining_instances,
+    read_divergences,
+    read_own_state,
+)
 from etcd_resize_cli.diagnosis.actions import AwsCommand, Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 
@@ -63,9 +68,15 @@ def describe_how_to_save_data(
         preparation = [*_list_steps_to_prepare(account, stack, voters, bucket, options)]
         saving = [*_list_steps_to_save_data(account, stack, voters, bucket, options)]
         deletion = f"Delete the stack.{cost} All writes that no snapshot has are lost:", [force_command]
-        introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"
         if not removal:
-            introduction += " If you do not need the data, take only the last step."
+            introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"
+            if not stack.parameters.existing_endpoints and had_foreign_voters(account, stack, state):
+                introduction += (
+                    " Other members have joined this cluster, and may lose their quorum with the last step. If you need"
+                    " them, run etcdctl member remove for each member of this stack before that step."
+                )
+            else:
+                introduction += " If you do not need the data, take only the last step."
             return _format_steps(introduction, [*preparation, *saving, deletion])
         introduction = f"To leave the cluster by hand, follow these steps {_RULES_FOR_STEPS}"
         if optional := " and ".join(

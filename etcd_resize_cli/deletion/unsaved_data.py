@@ -12,6 +12,7 @@ from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.divergence import Divergence
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
 from etcd_resize_cli.cloud import denials, snapshots
@@ -32,10 +33,20 @@ def read_own_state(account: Account, stack: Stack) -> State | None:
 
 def read_divergences(account: Account, stack: Stack) -> tuple[Divergence, ...] | None:
     """Return the diverged members that the health function has recorded, or None if the record cannot be read."""
-    if state := read_own_state(account, stack):
-        with denials.skip_on_error("check for diverged members", CommandError, Refused):
-            history = open_state_store(account, stack).read_health_history(stack.state_prefix)
-            return history.get_divergences(state.cluster_id)
+    state = read_own_state(account, stack)
+    history = _read_health_history(account, stack) if state else None
+    return history.get_divergences(state.cluster_id) if state and history else None
+
+
+def had_foreign_voters(account: Account, stack: Stack, state: State | None) -> bool:
+    """Return whether the last health check is known to have found more voters than the stack has members."""
+    history = _read_health_history(account, stack) if state else None
+    return bool(state and history and len(history.members) > len(state.members))
+
+
+def _read_health_history(account: Account, stack: Stack) -> HealthHistory | None:
+    with denials.skip_on_error("check for diverged or foreign members", CommandError, Refused):
+        return open_state_store(account, stack).read_health_history(stack.state_prefix)
     return None
 
 

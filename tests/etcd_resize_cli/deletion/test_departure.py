@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.health_history import HealthHistory, MemberHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS
 from etcd_resize_cli.errors import CommandError
@@ -170,3 +171,13 @@ def test_cluster_without_other_members_is_deleted_as_a_whole() -> None:
     world = join_cluster(1, 1)
     del world.etcd.members[0]
     assert "gets a last snapshot" in DeletableAccount.observe(world).read_prompt()
+
+
+@pytest.mark.parametrize("voters", [["own"], ["own", "foreign"]])
+def test_members_that_have_joined_our_cluster_are_not_forgotten_after_a_failed_deletion(
+    voters: list[str],
+) -> None:
+    history = HealthHistory(members=dict.fromkeys(voters, MemberHistory()))
+    account = DeletableAccount("DELETE_FAILED", report=None, history=history)
+    assert ("take only the last step" in read_refusal(account)) == ("foreign" not in voters)
+    assert ("may lose its quorum" in account.read_prompt(FORCE)) == ("foreign" in voters)
