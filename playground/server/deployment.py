@@ -22,8 +22,15 @@ from playground.server import parts
 from playground.server.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
 from playground.server.ec2 import check_no_reserved_tags
 from playground.server.graph import CancellationToken, Graph, walk_graph
-from playground.server.kinds import Failed, HandlerRegistry, PendingUpdate, ResourceRequest, ResourceResult
-from playground.server.stack import REVISION_KEYS, Record, Revision, Stack
+from playground.server.kinds import (
+    Failed,
+    HandlerRegistry,
+    PendingUpdate,
+    ResourceRequest,
+    ResourceResult,
+    Vanished,
+)
+from playground.server.stack import REVISION_KEYS, STACK_TYPE, Record, Revision, Stack
 
 REPLACEMENT_REASON = "Requested update requires the creation of a new physical resource; hence creating one."
 PROVIDER_REPLACEMENT_REASON = "Requested update required the provider to create a new physical resource"
@@ -46,6 +53,8 @@ class ResourceChange:
     """The record of a resource that a failed attempt may have left behind."""
     deferred_deletes: list[Callable[[], object]] = dataclasses.field(default_factory=list)
     pending: PendingUpdate | None = None
+    has_vanished: bool = False
+    """Whether the update has failed because the resource no longer exists."""
 
     @property
     def operation(self) -> str:
@@ -242,6 +251,7 @@ class Deployment:
                 "Timestamp": parts.now_iso(),
             }
         change.pending = error.pending if isinstance(error, Failed) else None
+        change.has_vanished = isinstance(error, Vanished)
         self._failed_ids[change.operation].append(logical_id)
         self._add_event(
             logical_id, change, "FAILED", str(error) or repr(error), physical_id or old_physical_id
@@ -351,15 +361,16 @@ class Deployment:
 
     # ---- rollback ----
 
-    def roll_back(self) -> None:
+    def roll_back(self, skip: frozenset[str] = frozenset()) -> None:
         """Roll back a failed create or update of the stack.
 
         For a create, the new resources are deleted. For an update, the old properties are restored, and the caller
-        must then call `clean_up` to delete the new resources. If an earlier rollback has failed, it is retried.
+        must then call `clean_up` to delete the new resources. If an earlier rollback has failed, it is retried
+        without the resources in `skip`.
         """
         if self.rolled_back:
             if self.rollback_error:
-                self.continue_rollback()
+                self.continue_rollback(skip)
             return
         self.rolled_back = True
         if self._operation == "CREATE":
@@ -389,13 +400,15 @@ class Deployment:
         status becomes UPDATE_ROLLBACK_FAILED.
         """
         self.stack.set_status("UPDATE_ROLLBACK_IN_PROGRESS", self.failure_reason)
-        for logical_id in skip & self._ids_to_revert:
-            self._mark_reverted(logical_id)
-        walk_graph(self._old_revision.build_dependency_graph(), self._roll_back_resource_and_add_events)
+        for logical_id in sorted(self._ids_to_revert):
+            if self._format_name_to_skip(logical_id) in skip:
+                self._mark_reverted(logical_id)
+        walk_graph(
+            self._old_revision.build_dependency_graph(),
+            lambda logical_id: self._roll_back_resource_and_add_events(logical_id, skip),
+        )
         if self._ids_to_revert:
             self.rollback_error = format_failure_reason("update", sorted(self._ids_to_revert))
-            # ContinueUpdateRollback can skip these resources.
-            self.stack.record["_rollback_failed"] = dict.fromkeys(self._ids_to_revert)
             self.stack.set_status("UPDATE_ROLLBACK_FAILED", self.rollback_error)
             return
         self.rollback_error = ""
@@ -404,7 +417,28 @@ class Deployment:
         self.stack.record.update({key: (self._previous or {}).get(key) for key in REVISION_KEYS})
         self.stack.set_status("UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS")
 
-    def _roll_back_resource_and_add_events(self, logical: str) -> bool:
+    def list_skippable_resources(self) -> list[str]:
+        """Return the names that ContinueUpdateRollback accepts in ResourcesToSkip.
+
+        These are the resources whose rollback has failed, including those of nested stacks. A nested stack itself
+        can be skipped only once its deletion has begun.
+        """
+        names = []
+        for logical_id in self._ids_to_revert:
+            change = self._changes[logical_id]
+            physical_id = self._old_resources[logical_id]["PhysicalResourceId"]
+            child = Stack.find(physical_id, self.stack.journal) if change.type == STACK_TYPE else None
+            if child is None or child.state.startswith("DELETE_"):
+                names.append(self._format_name_to_skip(logical_id))
+            elif change.pending:
+                names += change.pending.list_skippable_resources()
+        return names
+
+    def _format_name_to_skip(self, logical_id: str) -> str:
+        """Return a resource's name in ResourcesToSkip, which has the name of a nested stack as a prefix."""
+        return f"{self.stack.name}.{logical_id}" if "ParentId" in self.stack.record else logical_id
+
+    def _roll_back_resource_and_add_events(self, logical: str, skip: frozenset[str]) -> bool:
         """Roll back one resource. Return True even on failure, so that the other resources are rolled back too."""
         if logical not in self._ids_to_revert:
             return True
@@ -413,7 +447,7 @@ class Deployment:
         physical_id = old["PhysicalResourceId"]
         self._add_event(logical, change, "IN_PROGRESS", physical_id=physical_id)
         try:
-            self._send_back(logical, change, old)
+            self._send_back(logical, change, old, skip)
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
             self._add_event(logical, change, "FAILED", str(error) or repr(error), physical_id)
             self.stack.resources[logical] = {
@@ -424,21 +458,22 @@ class Deployment:
         self._mark_reverted(logical)
         return True
 
-    def _send_back(self, logical_id: str, change: ResourceChange, old: Record) -> None:
+    def _send_back(self, logical_id: str, change: ResourceChange, old: Record, skip: frozenset[str]) -> None:
         """Revert one resource by updating it with its old properties.
 
         A nested stack is rolled back instead, and Failed is raised if that rollback fails. Do nothing if the
         resource was replaced, or if its failed update cannot have changed anything.
         """
         if change.pending:
-            change.pending.roll_back()
+            change.pending.roll_back(skip)
             if change.pending.rollback_error:
                 raise Failed(change.pending.rollback_error)
             return
         handler = self._registry.get_handler(change.type)
         if change.is_replacement or old["ResourceType"] != change.type:
             return  # The old resource still exists.
-        if change.new is None and not (handler.reverts_failed_updates and change.new_properties):
+        is_retried = change.has_vanished or handler.reverts_failed_updates
+        if change.new is None and not (is_retried and change.new_properties):
             return  # Nothing was changed.
         request = self._build_request(logical_id, change.type, change.old_properties)
         request.cancel = CancellationToken()

@@ -20,7 +20,7 @@ from typing import Any
 from playground.machines import images
 from playground.machines.machines import LaunchSpec, MachineManager
 from playground.server import limits, parts, routing
-from playground.server.kinds import Failed
+from playground.server.kinds import Failed, Vanished
 from playground.server.stack import Record
 from playground.server.zone_failures import POLL_INTERVAL_SECONDS, Placement, ZoneFailures
 
@@ -180,6 +180,9 @@ class Ec2:
                 lambda parameters: self.describe_instance_attribute(
                     parameters, original_actions["DescribeInstanceAttribute"]
                 )
+            ),
+            "DescribeNetworkInterfaces": partial(
+                _describe_interfaces, original_action=original_actions["DescribeNetworkInterfaces"]
             ),
             "DeleteNetworkInterface": _translate_ec2_errors(delete_interface),
             "ModifyNetworkInterfaceAttribute": _translate_ec2_errors(modify_interface_public_ip_attribute),
@@ -382,7 +385,9 @@ class Ec2:
         self, physical: str, _old: Record, properties: Record, _stack: str, _logical_id: str
     ) -> tuple[str, Record]:
         """Update the security groups, the description and the tags of a network interface in place."""
-        interface = ec2._network_interfaces[physical]
+        interface = ec2._network_interfaces.get(physical)
+        if interface is None:
+            raise Vanished(f"The networkInterface ID '{physical}' does not exist")
         interface["Description"] = properties.get("Description", "")
         if "GroupSet" in properties:
             interface["Groups"] = [_build_security_group_reference(group) for group in properties["GroupSet"]]
@@ -540,7 +545,9 @@ class Ec2:
         self, physical: str, old: Record, properties: Record, _stack: str, _logical_id: str
     ) -> tuple[str, Record]:
         """Update an instance in place, and stop and start it if a changed property requires that."""
-        instance = ec2._instances[physical]
+        instance = ec2._instances.get(physical)
+        if instance is None or instance["State"]["Name"] == "terminated":
+            raise Vanished(f"The instance ID '{physical}' does not exist")
         if any(old.get(name) != properties.get(name) for name in RESTARTING_PROPERTIES):
             self._check_not_protected(physical, "stopped")
             if old.get("UserData") != properties.get("UserData"):
@@ -823,6 +830,15 @@ def _describe_instances(
         {name: value for name, value in parameters.items() if not name.startswith("InstanceId")}
         | id_parameters
     )
+
+
+def _describe_interfaces(
+    parameters: Parameters, original_action: Callable[[Parameters], Response]
+) -> Response:
+    """Handle DescribeNetworkInterfaces with the filter ``network-interface-id``, which ministack ignores."""
+    ids = ec2._parse_filters(parameters).get("network-interface-id", ())
+    id_parameters = {f"NetworkInterfaceId.{number}": [value] for number, value in enumerate(ids, 1)}
+    return original_action({**parameters, **id_parameters})
 
 
 def check_no_reserved_tags(keys: Iterable[str]) -> None:

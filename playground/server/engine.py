@@ -96,6 +96,11 @@ class Engine:
         """Continue a failed rollback, and treat the resources in `skip` as already rolled back."""
         self._roll_back_and_clean_up(name, lambda deployment: deployment.continue_rollback(skip))
 
+    def list_skippable_resources(self, stack_id: str) -> list[str]:
+        """Return the resources that `continue_rollback` can skip."""
+        deployment = self._deployments.get(stack_id)
+        return deployment.list_skippable_resources() if deployment else []
+
     def _roll_back_and_clean_up(self, name: str, step: Callable[[Deployment], None]) -> None:
         """Roll back a stack's latest deployment by calling `step`, and then run the cleanup phase.
 

@@ -102,6 +102,7 @@ def install_engine(engine: Engine) -> None:
     # By default, ministack only checks a stack's capabilities if it also checks permissions.
     parts.handlers._capabilities_enforced = lambda: True
     _patch_cancel_update(engine)
+    _patch_continue_rollback(engine)
     _reject_change_sets_unless_updatable()
     _keep_deleted_stacks()
     _enable_intrinsic_functions_in_conditions()
@@ -208,6 +209,24 @@ def _patch_cancel_update(engine: Engine) -> None:
         return response
 
     parts.handlers._ACTION_HANDLERS["CancelUpdateStack"] = cancel_update
+
+
+def _patch_continue_rollback(engine: Engine) -> None:
+    """Make ContinueUpdateRollback reject a nested stack, and accept the resources that the engine can skip."""
+    original_action = parts.handlers._ACTION_HANDLERS["ContinueUpdateRollback"]
+
+    def continue_rollback(parameters: Record) -> Any:
+        stack = _find_stack_record(parameters["StackName"][0])
+        if "ParentId" in stack:
+            return parts.handlers._error(
+                "ValidationError", "ContinueUpdateRollback cannot be invoked on child stacks"
+            )
+        if stack.get("StackStatus") == "UPDATE_ROLLBACK_FAILED":
+            # ministack validates ResourcesToSkip against this field.
+            stack["_rollback_failed"] = dict.fromkeys(engine.list_skippable_resources(stack["StackId"]))
+        return original_action(parameters)
+
+    parts.handlers._ACTION_HANDLERS["ContinueUpdateRollback"] = continue_rollback
 
 
 def _reject_change_sets_unless_updatable() -> None:

@@ -39,11 +39,14 @@ INTERFACE_CLEANUP_SECONDS = 0.3
 class PendingUpdate(Protocol):
     """The remainder of a nested stack's update, which waits until the whole update has succeeded or failed."""
 
-    def roll_back(self) -> None:
-        """Restore the old resources of the nested stack.
+    def roll_back(self, skip: frozenset[str] = frozenset()) -> None:
+        """Restore the old resources of the nested stack, except those in `skip`.
 
         The new resources continue to exist until `clean_up` deletes them.
         """
+
+    def list_skippable_resources(self) -> list[str]:
+        """Return the names that `skip` may contain."""
 
     def clean_up(self) -> None:
         """Delete the old resources after an update, or the new ones after a rollback."""
@@ -88,6 +91,10 @@ class Failed(Exception):
         self.physical = physical
         """The physical ID of a resource that the failed attempt may have left behind. The rollback deletes it."""
         self.pending = pending
+
+
+class Vanished(Failed):
+    """A resource cannot be updated, because it was deleted outside CloudFormation. Its rollback fails, too."""
 
 
 class ResourceHandler:

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import ClientError
 
 from tests.playground.stack_client import StackClient
 
@@ -203,6 +204,24 @@ def test_a_child_whose_update_fails_says_why(cloud: StackClient, parent: str) ->
     assert cloud.playground.get_failure_reason("says") == "not today"
     failed = next(e for e in cloud.list_stack_events("says") if e["ResourceStatus"] == "UPDATE_FAILED")
     assert f"Embedded stack {child} was not successfully updated." in failed["ResourceStatusReason"]
+
+
+def test_rollback_skips_a_resource_of_a_child_only_by_the_name_of_its_stack(cloud: StackClient) -> None:
+    child_template = CHILD_TEMPLATE.replace(
+        "Value: !Ref Value", "Value: !Ref Value\n      UpdateFails: always"
+    )
+    template = PARENT_TEMPLATE.replace("CHILD", cloud.upload_template("stuck-child.yaml", child_template))
+    assert cloud.create("skips", template) == "CREATE_COMPLETE"
+    child = cloud.playground.get_physical_ids("skips")["Child1"].split("/")[1]
+    assert cloud.update("skips", template, Value="b") == "UPDATE_ROLLBACK_FAILED"
+    for name in ("First", "Child1", "Child1.First", f"{child}.Second"):
+        with pytest.raises(ClientError, match="cannot be skipped"):
+            cloud.cloudformation.continue_update_rollback(StackName="skips", ResourcesToSkip=[name])
+    with pytest.raises(ClientError, match="child stacks"):
+        cloud.cloudformation.continue_update_rollback(StackName=child, ResourcesToSkip=["First"])
+    cloud.cloudformation.continue_update_rollback(StackName="skips", ResourcesToSkip=[f"{child}.First"])
+    for stack in ("skips", child):
+        assert cloud.playground.wait_for_stack_operation(stack) == "UPDATE_ROLLBACK_COMPLETE"
 
 
 def test_a_child_that_does_not_change_is_not_touched(cloud: StackClient, parent: str) -> None:
