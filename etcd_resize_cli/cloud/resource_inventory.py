@@ -101,6 +101,11 @@ class StackResource:
         """Return whether the resource is the nested stack of a member."""
         return self.type == STACK_RESOURCE_TYPE and self.logical_id.startswith("Member")
 
+    @property
+    def has_failed_update(self) -> bool:
+        """Return whether the last update of the resource, or its rollback, has failed."""
+        return self.status == "UPDATE_FAILED"
+
     def __str__(self) -> str:
         name = (
             self.logical_id
@@ -197,7 +202,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             pool.submit(fetch_processed_template, account, stack.id),
             pool.submit(dns_records.read_records, account, stack),
         )
-        resources = _list_stack_resources(account, stack.id)
+        resources = list_resources(account, stack.id)
         nested = {
             resource: pool.submit(_find_nested_stack_unless_deleted, account, resource)
             for resource in resources
@@ -279,7 +284,8 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
     )
 
 
-def _list_stack_resources(account: Account, stack: str) -> list[StackResource]:
+def list_resources(account: Account, stack: str) -> list[StackResource]:
+    """Return the resources of a stack that have a physical ID, without those of its nested stacks."""
     return [
         StackResource(
             stack, entry["LogicalResourceId"], entry["ResourceType"], physical_id, entry["ResourceStatus"]

@@ -19,7 +19,7 @@ from etcd_resize.aws import is_outage_error, paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, STALE_STATUS_SECONDS
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, STALE_STATUS_SECONDS, parse_stack_name
 from etcd_resize.model.report import (
     HealthReport,
 )
@@ -64,7 +64,8 @@ class Stack:
     """The time of the stack's last update, or None if it was never updated."""
     resolved_parameters: Mapping[str, str] = field(default_factory=dict)
     """The values that CloudFormation has read from SSM, by the name of the stack's parameter."""
-    is_nested: bool = False
+    root_name: str = ""
+    """The name of the top-level stack if this one is nested, or else an empty string."""
     is_express: bool = False
     """Whether the last deployment has used CloudFormation's express mode."""
 
@@ -159,7 +160,7 @@ def _is_outdated(account: Account, stack: Stack) -> bool:
 
     Nested stacks are not checked, because CloudFormation would throttle the additional calls.
     """
-    if stack.is_nested:
+    if stack.root_name:
         return False
     with denials.skip_on_error(CONFIRMATION_PURPOSE, warn_if_denied=False):
         since = time.time() - RECENT_EVENT_SECONDS
@@ -223,7 +224,7 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
             for parameter in description.get("Parameters", ())
             if "ResolvedValue" in parameter
         },
-        is_nested="ParentId" in description,
+        root_name=parse_stack_name(description.get("RootId", "")),
         is_express=description.get("DeploymentConfig", {}).get("Mode") == "EXPRESS",
     )
 

@@ -156,7 +156,7 @@ def observe_cluster(
         failed_resources=[
             resource.logical_id
             for resource in inventory.resources
-            if resource.status == "UPDATE_FAILED" and resource.type.startswith("Custom::Etcd")
+            if resource.has_failed_update and resource.type.startswith("Custom::Etcd")
         ],
     )
     if not (brief or situation.is_healthy):

@@ -19,13 +19,11 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters
-from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.records import parse_stack_name
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import resource_inventory, uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, Inventory, StackResource
+from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, StackResource
 from etcd_resize_cli.cloud.roles import get_role_prefix
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, find_stack, get_stack
@@ -41,7 +39,6 @@ DEPENDENT_RESOURCE_TYPES = {
 """The resource types that AWS deletes together with their function or log group."""
 WITHOUT_MEMBERS_KEY = "TemplateWithoutMembers"
 """The key in a reduced template's metadata with the URL of the template that lacks only the member stacks."""
-MISSING_CODE_PATTERN = re.compile("NoSuchKey|NoSuchBucket|Layer version .* does not exist")
 _SUB_VARIABLE_PATTERN = re.compile(r"\$\{([\w.]+)\}")
 
 
@@ -113,30 +110,6 @@ def _get_reference_name(node: object) -> str:
     """
     target = (node.get("Ref") or node.get("Fn::GetAtt") or "") if isinstance(node, dict) else ""
     return target if isinstance(target, str) else ".".join(target)
-
-
-def find_resources_to_skip_in_rollback(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
-    """Return the resources that CloudFormation must skip to continue a failed rollback.
-
-    The result is the argument ``ResourcesToSkip`` of ContinueUpdateRollback. It names the failed resources that
-    were deleted, and the failed Lambda functions whose previous code was deleted. Missing code can be detected only
-    from Lambda's error message, because the stack may still show the template of the failed update.
-    """
-
-    def is_code_missing(resource: StackResource) -> bool:
-        events = iter_stack_events(account.client("cloudformation"), resource.stack_id)
-        last = next(event for event in events if event["LogicalResourceId"] == resource.logical_id)
-        return resource.type == resource_inventory.FUNCTION_TYPE and bool(
-            MISSING_CODE_PATTERN.search(last.get("ResourceStatusReason", ""))
-        )
-
-    return [
-        resource.logical_id
-        if resource.stack_id == stack.id
-        else f"{parse_stack_name(resource.stack_id)}.{resource.logical_id}"
-        for resource in inventory.resources
-        if resource.status == "UPDATE_FAILED" and (resource in inventory.missing or is_code_missing(resource))
-    ]
 
 
 def recreate_resources(

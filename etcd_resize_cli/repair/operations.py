@@ -17,7 +17,7 @@ from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
-from etcd_resize.model.stack_status import StackStatus, WayOut
+from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
@@ -34,14 +34,14 @@ from etcd_resize_cli.cloud.stacks import (
     send_request,
 )
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
-from etcd_resize_cli.deployment import failure_report, replacement
+from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis import observation, outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import cluster_repair, missing_resources, state_repair
+from etcd_resize_cli.repair import cluster_repair, missing_resources, rollback, state_repair
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -187,18 +187,11 @@ class StackOperations:
         ``lost_members`` names the members that a recovery could not bring back. With ``postpone_member_stacks``,
         the deleted stacks of members are left for a later call.
         """
-        account, stack = self.account, self.stack
-        inventory = self.take_inventory()
-        if stack.status.way_out == WayOut.ROLL_BACK and (lost_members or inventory.missing):
-            self._roll_back_failed_update()
-            stack = self.stack = get_cluster_stack(account, stack.id)
+        account, inventory = self.account, self.take_inventory()
+        if self.finish_rollback(needs_update=bool(lost_members or inventory.missing)):
             inventory = self.take_inventory()
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
-            if stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
-                self._continue_rollback(
-                    missing_resources.find_resources_to_skip_in_rollback(account, inventory, stack)
-                )
-            stack, parameters = get_cluster_stack(account, stack.name), dict[str, str]()
+            stack, parameters = get_cluster_stack(account, self.stack.name), dict[str, str]()
             if lost_members:
                 parameters = replacement.build_replacement_parameters(account, stack, lost_members.names)
             missing_resources.recreate_resources(
@@ -213,29 +206,30 @@ class StackOperations:
                 StackChanger(account, stack.name, self.console, enforce_quota=False).update(stack, parameters)
         self.stack = get_cluster_stack(account, stack.name)
 
-    def _roll_back_failed_update(self) -> None:
-        """Roll back an update that has failed with its rollback disabled, because AWS refuses another one until then.
+    def finish_rollback(self, *, needs_update: bool) -> bool:
+        """Finish the rollback of a failed update, and return whether there was one to finish.
 
-        The caller continues the rollback if it fails. Raise CommandError if the user declines, or if AWS cannot do it.
+        A rollback that was disabled is started only if the repair ``needs_update``. Raise CommandError if the user
+        declines that, or if the stack still accepts no update.
         """
-        if self.stack.is_express:
+        stack = self.stack
+        if (
+            needs_update
+            and stack.status.way_out == WayOut.ROLL_BACK
+            and not (stack.is_express or stack.root_name)
+        ):
+            self.print_and_confirm(
+                [
+                    "The repair needs an update of the stack, so the update that has failed is rolled back first."
+                ]
+            )
+            with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
+                rollback.start_rollback(self.account, stack, self.console)
+            self.stack = get_cluster_stack(self.account, stack.id)
+        if self.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
+            with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
+                rollback.continue_rollback(self.account, self.stack, self.take_inventory, self.console)
+            self.stack = get_cluster_stack(self.account, stack.id)
+        elif needs_update and self.stack.status.has_failed:
             require_updatable(self.stack)
-        self.print_and_confirm(
-            ["The repair needs an update of the stack, so the update that has failed is rolled back first."]
-        )
-        watcher = StackWatcher(self.account, self.stack, self.console)
-        self.account.client("cloudformation").rollback_stack(StackName=self.stack.id)
-        with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
-            watcher.wait_for_completion()
-
-    def _continue_rollback(self, skipped: Sequence[str]) -> None:
-        """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""
-        skipped_text = (
-            f", skipping the resources that cannot be rolled back: {', '.join(skipped)}" if skipped else ""
-        )
-        self.console.print(f"The rollback of the last update continues{skipped_text}.")
-        watcher = StackWatcher(self.account, self.stack, self.console)
-        skip_option = {"ResourcesToSkip": skipped} if skipped else {}
-        self.account.client("cloudformation").continue_update_rollback(StackName=self.stack.id, **skip_option)
-        if watcher.wait_for_completion() != StackStatus.UPDATE_ROLLBACK_COMPLETE:
-            raise CommandError(failure_report.explain_last_failure(self.account, self.stack.id))
+        return self.stack is not stack

@@ -22,7 +22,7 @@ from etcd_resize_cli.cloud.resource_inventory import (
 )
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources
+from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources, rollback
 from tests.support.fakes.situations import parse_situation
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
@@ -155,7 +155,7 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
         {"StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]}
     ]
     inventory = Inventory((PROVIDER, CLUSTER, denied, nested), (PROVIDER,))
-    assert missing_resources.find_resources_to_skip_in_rollback(account, inventory, ROOT_STACK) == [
+    assert rollback.find_resources_to_skip(account, inventory, ROOT_STACK) == [
         "Provider",
         "etcd-Watch-1.ClusterHealth",
     ]

@@ -72,7 +72,7 @@ class AccountWithoutOutputs:
             "StackName": "orders",
             "StackId": stack_id,
             "StackStatus": self.status,
-            "ParentId": "parent",
+            "RootId": "arn:stack/parent/1",
         }
         return {"Stacks": [{**description, "Parameters": parameters}]}
 

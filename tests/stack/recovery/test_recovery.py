@@ -209,6 +209,25 @@ def test_restore_and_repair_work_after_an_update_has_failed_without_a_rollback(
     assert b"kept" in read_test_keys(world)
 
 
+@pytest.mark.long
+def test_repair_finishes_a_rollback_that_has_failed_on_vanished_members(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "retagged")
+    world.resize(3)
+    put_key(world, b"kept")
+    terminate_members(world, [2, 3])
+    member_stack = playground.get_physical_ids(world.stack)["Member3"]
+    interface = playground.get_physical_ids(member_stack)["NetworkInterface"]
+    playground.client("ec2").delete_network_interface(NetworkInterfaceId=interface)
+    playground.start_stack_update(world.stack, {}, Tags=[{"Key": "commit", "Value": "b2"}])
+    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
+    printed = DocShell(world, tmp_path).use_policy("on-call").run_commands(["etcd-resize repair --yes"])
+    assert "skipping the resources that cannot be rolled back: retagged-Member" in printed
+    assert "retagged-Member1" not in printed
+    assert (world.status, read_test_keys(world)) == ("UPDATE_COMPLETE", {b"kept"})
+
+
 @contextmanager
 def keep_instance_protected(world: World, number: int) -> Iterator[None]:
     """Enable an instance's termination protection repeatedly, so that CloudFormation cannot delete it."""
