@@ -133,7 +133,7 @@ def _add_stack_description(stack: Stack, observed: Observations) -> Observations
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
     """
     deployed = stack.services.stacks.describe(stack.name)
-    size = int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
+    size = int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.is_complete else 0
     settings_age = observed.now - stack.stored_settings.lock.started_at
     if size != stack.settings.size and settings_age < STALE_STATUS_SECONDS:
         size = 0  # The description is from before the update that has just stored the settings.
@@ -286,10 +286,7 @@ def _is_stack_being_created(stack: Stack) -> bool:
     Only then may a heartbeat be sent. A complete stack whose stored state has no cluster must fire an alarm.
     """
     try:
-        return stack.services.stacks.describe(stack.name).status in {
-            "CREATE_IN_PROGRESS",
-            "ROLLBACK_IN_PROGRESS",
-        }
+        return stack.services.stacks.describe(stack.name).status.is_being_created
     except Refused:  # A new permission takes a while to apply, and an error would fire HealthErrorsAlarm.
         return False
 
