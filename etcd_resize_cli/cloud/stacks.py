@@ -28,6 +28,7 @@ from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
+from etcd_resize_cli.cloud.ways_out import REFUSALS, describe_disabled_rollback
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.templates import TemplateLoader
@@ -64,8 +65,8 @@ class Stack:
     """The time of the stack's last update, or None if it was never updated."""
     resolved_parameters: Mapping[str, str] = field(default_factory=dict)
     """The values that CloudFormation has read from SSM, by the name of the stack's parameter."""
-    root_name: str = ""
-    """The name of the top-level stack if this one is nested, or else an empty string."""
+    root_id: str = ""
+    """The ID of the top-level stack if this one is nested, or else an empty string."""
     is_express: bool = False
     """Whether the last deployment has used CloudFormation's express mode."""
 
@@ -93,6 +94,11 @@ class Stack:
     def lacks_outputs(self) -> bool:
         """Return whether CloudFormation has omitted the outputs of a stack that was created."""
         return self.has_cluster and isinstance(self.outputs, DerivedOutputs)
+
+    @property
+    def root_name(self) -> str:
+        """Return the name of the top-level stack, which is the stack itself unless it is nested."""
+        return parse_stack_name(self.root_id) or self.name
 
     @property
     def cluster_name(self) -> str:
@@ -160,7 +166,7 @@ def _is_outdated(account: Account, stack: Stack) -> bool:
 
     Nested stacks are not checked, because CloudFormation would throttle the additional calls.
     """
-    if stack.root_name:
+    if stack.root_id:
         return False
     with denials.skip_on_error(CONFIRMATION_PURPOSE, warn_if_denied=False):
         since = time.time() - RECENT_EVENT_SECONDS
@@ -224,7 +230,7 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
             for parameter in description.get("Parameters", ())
             if "ResolvedValue" in parameter
         },
-        root_name=parse_stack_name(description.get("RootId", "")),
+        root_id=description.get("RootId", ""),
         is_express=description.get("DeploymentConfig", {}).get("Mode") == "EXPRESS",
     )
 
@@ -273,19 +279,6 @@ def require_updatable(stack: Stack) -> Stack:
     return require_allowed(stack, Allows.UPDATE)
 
 
-def describe_disabled_rollback(stack: Stack) -> str:
-    """Return the way out for a stack whose update has failed without a rollback, or else an empty string."""
-    if stack.status.way_out != WayOut.ROLL_BACK:
-        return ""
-    remedy = (
-        "AWS cannot roll back express mode, so deploy the previous parameters with sam deploy --express"
-        " --disable-rollback"
-        if stack.is_express
-        else f"To roll it back, run aws cloudformation rollback-stack --stack-name {stack.name}"
-    )
-    return f"The last update had its rollback disabled, so it is half done. {remedy}"
-
-
 def require_operable(stack: Stack) -> Stack:
     """Return the stack if it has a cluster that CloudFormation is not changing, and raise CommandError otherwise.
 
@@ -296,36 +289,14 @@ def require_operable(stack: Stack) -> Stack:
 
 def require_allowed(stack: Stack, change: Allows) -> Stack:
     """Return the stack if its status allows the change. Otherwise, raise a CommandError that names the way out."""
-    if stack.status.way_out is None or stack.status.allows(change):
+    if (way_out := stack.status.way_out) is None or stack.status.allows(change):
         return stack
-    state = f"the stack {stack.name} is in {stack.status}"
-    match stack.status.way_out:
-        case WayOut.WAIT:
-            raise CommandError(
-                f"CloudFormation is changing the stack {stack.name}: {stack.status}. Run this again when etcd-resize"
-                " status shows that the change has finished"
-            )
-        case WayOut.CREATE:
-            raise CommandError(f"{state}, and has no resources: run etcd-resize deploy")
-        case WayOut.RECREATE:
-            raise CommandError(
-                f"the first deploy of {stack.name} failed: etcd-resize why says why. Then run etcd-resize deploy,"
-                " which creates it again with the same parameters, and add those that you want to change"
-            )
-        case WayOut.ROLL_BACK:
-            raise CommandError(f"{state}, and accepts no update. {describe_disabled_rollback(stack)}")
-        case WayOut.CONTINUE_ROLLBACK:
-            raise UpdateError(
-                f"the last update of {stack.name} failed, and so did its rollback: fix what etcd-resize why says, then"
-                " run etcd-resize repair, which continues the rollback"
-            )
-        case WayOut.DELETE:
-            raise CommandError(
-                f"{state}, and can only be deleted: run etcd-resize delete, which takes a last snapshot if there is"
-                " data"
-            )
-        case WayOut.FINISH_DELETION:
-            raise CommandError(f"{state}, and can only be deleted: {errors.FAILED_DELETION_REMEDY}")
+    message = REFUSALS[way_out].format(
+        name=stack.name,
+        status=stack.status,
+        disabled_rollback=describe_disabled_rollback(stack.root_name, is_express=stack.is_express),
+    )
+    raise UpdateError(message) if way_out == WayOut.CONTINUE_ROLLBACK else CommandError(message)
 
 
 def require_cluster_stack(account: Account, stack: Stack) -> None:

@@ -34,8 +34,9 @@ from etcd_resize_cli.deletion import (
 )
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deployment import failure_report, hcl, service_roles
+from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.actions import AwsCommand, Subcommand, format_actions
+from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.interruptions import report_if_interrupted
@@ -59,7 +60,7 @@ def delete_cluster(
     """
     stack = get_cluster_stack(account, name)
     options = global_options.format_target()
-    _require_no_termination_protection(stack, options)
+    require_no_termination_protection(stack, options)
     deletion = _Deletion(account, stack, console, options, force=force)
     forecast = deletion.check_before_confirmation()
     console.print(_describe_deletion(account, stack, forecast, force=force))
@@ -273,18 +274,6 @@ class _Deletion:
             self._refuse(
                 f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}", DeletionForecast()
             )
-
-
-def _require_no_termination_protection(stack: Stack, options: str) -> None:
-    """Raise CommandError if the stack is protected. Unlike a deployment, the advised call works in every status."""
-    if stack.has_termination_protection:
-        arguments = ("--no-enable-termination-protection", "--stack-name", stack.name)
-        action = AwsCommand(("cloudformation", "update-termination-protection", *arguments))
-        raise CommandError(
-            f"the stack {stack.name} has termination protection. To delete the stack, first turn that off:\n"
-            f"  {format_actions([action], options)}",
-            command=format_actions([action]),
-        )
 
 
 def _describe_unsaved_writes(instances: Sequence[MemberInstance]) -> str:

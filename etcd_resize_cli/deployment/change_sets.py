@@ -43,6 +43,7 @@ from etcd_resize_cli.deployment.failure_report import (
     format_failures,
 )
 from etcd_resize_cli.deployment.release_change import find_release_change
+from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.global_options import GlobalOptions
@@ -220,6 +221,7 @@ class StackChanger:
     def _delete_failed_stack(self, stack: Stack) -> None:
         """Delete a stack whose creation failed, because CloudFormation cannot update it."""
         self.echo(f"deleting what is left of {self.name}, whose first deploy failed")
+        require_no_termination_protection(stack)
         watcher = StackWatcher(self.account, stack, self.console)
         self.account.client("cloudformation").delete_stack(StackName=stack.id)
         if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:

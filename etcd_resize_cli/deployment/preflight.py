@@ -15,7 +15,6 @@ from etcd_resize.aws.queries import list_domain_records, list_private_zones, lis
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import MEMBER_NUMBERS
-from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.zone_move import list_foreign_names
 from etcd_resize_cli.cloud import denials, networks
@@ -274,7 +273,7 @@ def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -
     Such a zone causes no conflict, because it is deleted before the stack is created again.
     """
     stack = find_stack(account, name)
-    if stack is None or stack.status.way_out != WayOut.RECREATE:
+    if stack is None or not stack.status.is_creation_rolled_back:
         return False
     return any(
         resource["ResourceType"] == "AWS::Route53::HostedZone"

@@ -13,7 +13,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
-from etcd_resize.model.stack_status import StackStatus, WayOut
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -123,7 +123,7 @@ def create_or_update_role(
         require_unused_prefix(account, prefix)
     role_account = account.with_region(role.region) if role else account
     stack = find_stack(role_account, role.stack_id if role else format_role_stack_name(prefix))
-    if stack and stack.status.way_out == WayOut.RECREATE:
+    if stack and stack.status.is_creation_rolled_back:
         _delete_role_stack(role_account, stack.id)
         stack = None
     echo(f"{'updating' if stack else 'creating'} the service role {name}, which takes half a minute")

@@ -70,6 +70,19 @@ REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment"
 COMPACT = Subcommand(("defragment", "--compact"))
 
 
+def build_unprotect_action(stack: str) -> AwsCommand:
+    """Return the action that turns off a stack's termination protection. Unlike a deployment, it needs no update."""
+    return AwsCommand(
+        (
+            "cloudformation",
+            "update-termination-protection",
+            "--no-enable-termination-protection",
+            "--stack-name",
+            stack,
+        )
+    )
+
+
 def format_actions(actions: Iterable[Action], options: str = "") -> str:
     """Format actions as one line for a shell. ``options`` has the user's global options, such as ``--stack``."""
     return " && ".join(_format_action(action, options) for action in actions)

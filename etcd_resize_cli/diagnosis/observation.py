@@ -30,7 +30,7 @@ from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
-from etcd_resize_cli.diagnosis import members, outdated_role, summary
+from etcd_resize_cli.diagnosis import members, outdated_role
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.checks import ownership
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -61,7 +61,7 @@ def observe_stack(
                 get_failures=get_failures,
             )
             if stack.has_cluster
-            else Situation(HealthReport(), status=stack.status)
+            else add_stack_status(Situation(HealthReport()), stack)
         )
 
     def fetch_failures() -> list[StackFailure]:
@@ -69,7 +69,7 @@ def observe_stack(
             return find_last_failures(account.client("cloudformation"), stack.id)
         return []
 
-    if not summary.is_failed_status(stack.status):
+    if not stack.status.has_failed:
         return observe(), []
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(fetch_failures)
@@ -149,7 +149,6 @@ def observe_cluster(
         dns_changes=dns_changes,
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
-        name=stack.name,
         recently_serving={member.id for report in reports for member in report.members if member.healthy},
         recorded_version=stack.outputs.get("EtcdVersion", ""),
         foreign_instances=[instance for instance in instances if not instance.is_own],
@@ -159,6 +158,7 @@ def observe_cluster(
             if resource.has_failed_update and resource.type.startswith("Custom::Etcd")
         ],
     )
+    situation = add_stack_status(situation, stack)
     if not (brief or situation.is_healthy):
         situation = replace(situation, console_failures=_fetch_console_failures(account, situation))
     if ownership.is_disowned(stack.parameters, stack.outputs.get("MemberList", ""), health):
@@ -168,6 +168,18 @@ def observe_cluster(
     if health.select_problems("ca-expired") or (situation.is_disowned and not situation.report.has_quorum):
         situation = _add_own_snapshot(account, stack, situation)
     return survey.add_zone_findings(account, stack, situation, layout_future.result(), get_failures())
+
+
+def add_stack_status(situation: Situation, stack: Stack) -> Situation:
+    """Return the situation with the stack's status, and with the facts on which the way out of it depends."""
+    return replace(
+        situation,
+        status=stack.status,
+        name=stack.name,
+        root_name=stack.root_name,
+        has_termination_protection=stack.has_termination_protection,
+        is_express=stack.is_express,
+    )
 
 
 def _poll_health(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_resize.model.stack_status import Phase
+from etcd_resize.model.stack_status import Allows
 from etcd_resize.planning.health.assessment import Role, join_names
 from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
@@ -12,6 +12,8 @@ from etcd_resize.planning.safety import judge_removal, judge_stop
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart, Subcommand
 from etcd_resize_cli.diagnosis.situation import Situation
+
+UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
 
 
 def find_obstacle(action: Action, situation: Situation) -> str:
@@ -22,6 +24,9 @@ def find_obstacle(action: Action, situation: Situation) -> str:
 def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
     if situation.is_changing and not isinstance(action, Restart):
         yield "CloudFormation is changing the stack"
+    # Without a cluster, a deployment creates the stack instead of updating it.
+    if _needs_update(action) and situation.status.has_cluster and not situation.status.allows(Allows.UPDATE):
+        yield "the stack accepts no update"
     if not situation.report.state:
         return
     match action:
@@ -37,6 +42,11 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
             yield from _find_defragmentation_obstacles(situation)
         case _ if action == SNAPSHOT:
             yield from _find_access_obstacles(situation)
+
+
+def _needs_update(action: Action) -> bool:
+    """Return whether the action updates the stack."""
+    return isinstance(action, Replace | Subcommand) and not UPDATING_SUBCOMMANDS.isdisjoint(action.words[:1])
 
 
 def _find_restart_obstacles(names: tuple[str, ...], situation: Situation) -> Iterator[str]:
@@ -61,9 +71,7 @@ def _find_access_obstacles(situation: Situation) -> Iterator[str]:
 
 
 def _find_update_obstacles(situation: Situation) -> Iterator[str]:
-    """Yield what makes any update of the stack fail."""
-    if situation.status.phase == Phase.FAILED:
-        yield "the stack accepts no update"
+    """Yield what in the cluster makes any update of the stack fail."""
     if unsaved := situation.assessment.unsaved_members:
         yield f"the data of {join_names(unsaved)} must be saved first"
     if situation.assessment.needs_choice_of_data:

@@ -25,6 +25,7 @@ from etcd_resize_cli.diagnosis.checks import (
     quorum,
     stack,
 )
+from etcd_resize_cli.diagnosis.checks.stack_status import check_stack_status
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -46,7 +47,11 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
     """
     # All other remedies need an update of the stack, or its functions.
     if situation.status.way_out == WayOut.FINISH_DELETION:
-        return [_check_actions(finding, situation) for finding in stack.check_stack_status(situation)]
+        severity = Severity.OUTAGE if situation.assessment.quorum == Quorum.LOST else Severity.PROBLEM
+        return [
+            _check_actions(replace(finding, severity=severity), situation)
+            for finding in check_stack_status(situation)
+        ]
     findings = [*_run_checks(situation)]
     if not situation.is_healthy and all(finding.severity < Severity.PROBLEM for finding in findings):
         # No check has recognized what the health function reports, so its own words have to explain the verdict.
@@ -93,7 +98,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     if situation.is_healthy:
         yield from network.check_client_rules(situation)
     if not has_report:
-        yield from stack.check_stack_status(situation)
+        yield from check_stack_status(situation)
     for problem in situation.report.select_problems("downgrade"):
         yield Finding.from_problem(problem, Severity.WARNING)
     yield from database.check_corruption(situation)
@@ -104,7 +109,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
         for problem in situation.zone_problems:
             yield Finding.from_problem(problem, Severity.NOTICE)
         yield from _run_member_check(members.check_restartable_members, situation)
-        yield from stack.check_stack_status(situation)
+        yield from check_stack_status(situation)
     yield from _run_member_check(members.check_slow_leader, situation)
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)

@@ -66,6 +66,11 @@ class Situation:
     """The user's global options, such as ``--stack``, which an advised command must repeat."""
     name: str = ""
     """The name of the stack."""
+    root_name: str = ""
+    """The name of the top-level stack, which differs from ``name`` if the stack is nested."""
+    has_termination_protection: bool = False
+    is_express: bool = False
+    """Whether the last deployment has used CloudFormation's express mode."""
     failed_resources: Sequence[str] = ()
     """The logical IDs of the stack's custom resources whose last update or rollback has failed."""
     is_disowned: bool = False

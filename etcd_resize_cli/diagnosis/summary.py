@@ -15,6 +15,7 @@ from etcd_resize.model.report import (
     ReportedMember,
 )
 from etcd_resize.model.specs import ADVERTISED_NAME
+from etcd_resize.model.stack_status import Phase, StackStatus
 from etcd_resize.model.text import format_name
 from etcd_resize.planning.health.assessment import (
     Quorum,
@@ -85,16 +86,13 @@ def format_next_step(verdict: ClusterVerdict) -> str:
     )
 
 
-def describe_running_or_failed_stack_operation(status: str) -> str:
-    """Return a sentence about a stack operation that is in progress or has failed, or an empty string otherwise."""
-    if status.endswith("_IN_PROGRESS"):
+def describe_running_or_failed_stack_operation(status: StackStatus) -> str:
+    """Return a sentence about the stack's latest operation, or an empty string if it has succeeded."""
+    if status.is_changing:
         return f"CloudFormation is changing the stack: {status}."
-    return f"The last change of the stack failed: {status}." if is_failed_status(status) else ""
-
-
-def is_failed_status(status: str) -> bool:
-    """Return whether a stack status means that the last operation has finished with a failure or a rollback."""
-    return not status.endswith("_IN_PROGRESS") and (not status.endswith("E_COMPLETE") or "ROLLBACK" in status)
+    if status.phase == Phase.UNKNOWN:
+        return f"The stack has a status that this release does not know: {status}."
+    return f"The last change of the stack failed: {status}." if status.has_failed else ""
 
 
 def format_member_table(report: HealthReport, instances: Collection[MemberInstance]) -> list[str]:

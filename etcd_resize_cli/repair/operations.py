@@ -216,7 +216,7 @@ class StackOperations:
         if (
             needs_update
             and stack.status.way_out == WayOut.ROLL_BACK
-            and not (stack.is_express or stack.root_name)
+            and not (stack.is_express or stack.root_id)
         ):
             self.print_and_confirm(
                 [

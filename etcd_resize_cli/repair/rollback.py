@@ -45,7 +45,7 @@ def continue_rollback(
     CloudFormation skips a resource only after its rollback has failed, so each attempt can reveal another one.
     """
     skipped = find_resources_to_skip(account, take_inventory(), stack)
-    if stack.root_name:
+    if stack.root_id:
         option = ("--resources-to-skip", *skipped) if skipped else ()
         command = format_command(
             "aws", "cloudformation", "continue-update-rollback", "--stack-name", stack.root_name, *option
@@ -80,7 +80,7 @@ def find_resources_to_skip(account: Account, inventory: Inventory, stack: Stack)
             skipped += _find_vanished_member_resources(account, resource.physical_id)
     return [
         resource.logical_id
-        if resource.stack_id == stack.id and not stack.root_name
+        if resource.stack_id == stack.id and not stack.root_id
         else f"{parse_stack_name(resource.stack_id)}.{resource.logical_id}"
         for resource in skipped
     ]

@@ -107,13 +107,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(*filter(None, (change, step)), sep="\n")
-    if summary.is_failed_status(stack.status):
+    if stack.status.has_failed:
         reasons = failure_report.format_failures(failures, stack.status).removesuffix(
             f": {CHECK_STATUS_REMEDY}"
         )
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")
         boundary = failure_report.describe_missing_boundary(stack)
-        print(*filter(None, (reasons, boundary, stacks.describe_disabled_rollback(stack))), sep="\n")
+        print(*filter(None, (reasons, boundary)), sep="\n")
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.displayed_instances), sep="\n")
         notes = (

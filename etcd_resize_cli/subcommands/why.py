@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.stack_status import Phase, WayOut
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
-from etcd_resize_cli.cloud.stacks import describe_disabled_rollback, describe_missing_stack, find_stack
+from etcd_resize_cli.cloud.stacks import describe_missing_stack, find_stack
+from etcd_resize_cli.cloud.ways_out import describe_disabled_rollback
 from etcd_resize_cli.deployment import failure_report
-from etcd_resize_cli.diagnosis import summary
-from etcd_resize_cli.diagnosis.checks.stack import FINDINGS_BY_WAY_OUT
+from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
@@ -23,11 +23,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError(describe_missing_stack(account, name))
     client = account.client("cloudformation")
     failures = find_last_failures(client, name)
-    if (
-        not stack.is_changing
-        and not summary.is_failed_status(stack.status)
-        and has_operation_after_failures(client, name, failures)
-    ):
+    if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
         print("A later change has succeeded, so this failure is resolved:")
     report = failure_report.format_failures(failures, stack.status) or "Nothing has failed."
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
@@ -35,11 +31,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     # The reasons of earlier releases advise commands that need the functions.
     if stack.status.way_out == WayOut.FINISH_DELETION:
         report += f"\nNow {FINDINGS_BY_WAY_OUT[stack.status.way_out]}"
+    elif stack.status.way_out == WayOut.ROLL_BACK:
+        report += f"\nNote that {describe_disabled_rollback(stack.root_name, is_express=stack.is_express)}"
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)
-    if rollback_advice := describe_disabled_rollback(stack):
-        print(rollback_advice)
     if not stack.was_created and (
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):

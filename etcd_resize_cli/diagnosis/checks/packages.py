@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
+from etcd_resize_cli.diagnosis.checks.stack_status import check_stack_status
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -31,4 +32,6 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
             AwsCommand(("cloudformation", "continue-update-rollback", *stack, *skip)),
             AwsCommand(("cloudformation", "wait", "stack-rollback-complete", *stack)),
         )
+    elif blocker := next(check_stack_status(situation), None):
+        remedy, actions = "let the stack accept updates again, then deploy a build", list(blocker.actions)
     return Finding("unbuilt", text, remedy, tuple(actions))

@@ -1,51 +1,19 @@
-"""Check the stack and its resources in AWS: its status, instances, schedules and alarms."""
+"""Check the stack's resources in AWS: its instances, schedules and alarms."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 
-from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
     Action,
-    Subcommand,
 )
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
-_DELETE = Subcommand(("delete",))
-FINDINGS_BY_WAY_OUT = {
-    WayOut.CONTINUE_ROLLBACK: Finding(
-        "stack",
-        "the rollback of the last change has failed, so the stack accepts no other change",
-        "",
-        (REPAIR,),
-    ),
-    WayOut.RECREATE: Finding(
-        "stack",
-        "the first deploy has failed",
-        "remove the cause before the next one",
-        (Subcommand(("deploy",)),),
-    ),
-    WayOut.DELETE: Finding("stack", "the stack can only be deleted", actions=(_DELETE,)),
-    WayOut.FINISH_DELETION: Finding(
-        "stack",
-        "the stack can no longer be repaired or updated, and its instances may still have the data",
-        FAILED_DELETION_REMEDY,
-        (_DELETE,),
-    ),
-}
-_UNFINISHED_ROLLBACK = Finding(
-    "stack",
-    "the first deploy has failed, and so has its rollback",
-    "remove the cause, and delete what is left. The next etcd-resize deploy keeps the parameters",
-    (_DELETE,),
-)
-"""A deployment would only repeat CloudFormation's deletion, which can need the functions that are gone by now."""
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
 PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
@@ -58,14 +26,6 @@ ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
 """The remedy and the actions for each alarm whose cause does not appear in the health report."""
 RECENT_SNAPSHOT_SECONDS = 300.0
 """A snapshot younger than this shows that the maintenance function is taking snapshots again."""
-
-
-def check_stack_status(situation: Situation) -> Iterator[Finding]:
-    """Report a status in which the stack accepts no update."""
-    if situation.status == StackStatus.ROLLBACK_FAILED:
-        yield _UNFINISHED_ROLLBACK
-    elif situation.status.way_out in FINDINGS_BY_WAY_OUT:
-        yield FINDINGS_BY_WAY_OUT[situation.status.way_out]
 
 
 def check_tags_and_schedules(situation: Situation) -> Iterator[Finding]:

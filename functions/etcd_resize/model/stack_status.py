@@ -43,10 +43,14 @@ class WayOut(Enum):
     CREATE = auto()
     RECREATE = auto()
     """The creation was rolled back, so the stack has no data. A deployment deletes it, and creates it again."""
+    DELETE_AND_RECREATE = auto()
+    """The rollback of the creation has failed. A deployment would only repeat it, so ``delete`` comes first."""
     ROLL_BACK = auto()
     CONTINUE_ROLLBACK = auto()
     DELETE = auto()
     FINISH_DELETION = auto()
+    ASK_SUPPORT = auto()
+    """CloudFormation's API has no call that leads out, except for the deletion."""
 
 
 class StackStatus(StrEnum):
@@ -143,9 +147,14 @@ class StackStatus(StrEnum):
         return self in {StackStatus.CREATE_IN_PROGRESS, StackStatus.ROLLBACK_IN_PROGRESS}
 
     @property
+    def is_creation_rolled_back(self) -> bool:
+        """Return whether the creation has failed, and its rollback has ended, successfully or not."""
+        return self.way_out in {WayOut.RECREATE, WayOut.DELETE_AND_RECREATE}
+
+    @property
     def was_created(self) -> bool:
         """Return whether the stack may hold data, because its creation has started and was not rolled back."""
-        return self.phase != Phase.PENDING and self.way_out != WayOut.RECREATE
+        return self.phase != Phase.PENDING and not self.is_creation_rolled_back
 
     @property
     def has_cluster(self) -> bool:
@@ -184,7 +193,7 @@ STATUS_RULES = {
     StackStatus.CREATE_FAILED: _without_cluster(Phase.FAILED, WayOut.DELETE),
     StackStatus.ROLLBACK_IN_PROGRESS: _without_cluster(Phase.ROLLING_BACK, WayOut.WAIT),
     StackStatus.ROLLBACK_COMPLETE: _without_cluster(Phase.ROLLED_BACK, WayOut.RECREATE),
-    StackStatus.ROLLBACK_FAILED: _without_cluster(Phase.FAILED, WayOut.RECREATE),
+    StackStatus.ROLLBACK_FAILED: _without_cluster(Phase.FAILED, WayOut.DELETE_AND_RECREATE),
     StackStatus.UPDATE_IN_PROGRESS: _APPLYING,
     StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS: _CLEANING_UP,
     StackStatus.UPDATE_COMPLETE: StatusRules(Phase.SUCCEEDED, Allows.ALL),
@@ -197,7 +206,7 @@ STATUS_RULES = {
     StackStatus.IMPORT_COMPLETE: StatusRules(Phase.SUCCEEDED, Allows.ALL),
     StackStatus.IMPORT_ROLLBACK_IN_PROGRESS: _ROLLING_BACK,
     StackStatus.IMPORT_ROLLBACK_COMPLETE: StatusRules(Phase.ROLLED_BACK, Allows.ALL),
-    StackStatus.IMPORT_ROLLBACK_FAILED: StatusRules(Phase.FAILED, Allows.ALL),
+    StackStatus.IMPORT_ROLLBACK_FAILED: StatusRules(Phase.FAILED, Allows.RECOVERY, WayOut.ASK_SUPPORT),
     StackStatus.DELETE_IN_PROGRESS: _without_cluster(Phase.APPLYING, WayOut.WAIT),
     StackStatus.DELETE_COMPLETE: _without_cluster(Phase.SUCCEEDED, WayOut.CREATE),
     StackStatus.DELETE_FAILED: StatusRules(Phase.FAILED, Allows.NOTHING, WayOut.FINISH_DELETION),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
@@ -161,6 +162,9 @@ def test_even_size_warns_that_fault_tolerance_does_not_improve(after: int, warne
     [
         ("CREATE_COMPLETE", ""),
         ("UPDATE_COMPLETE", ""),
+        ("IMPORT_COMPLETE", ""),
+        ("MOVE_IN_PROGRESS", "is changing"),
+        ("MOVE_PAUSED", "does not know: MOVE_PAUSED"),
         ("CREATE_IN_PROGRESS", "is changing"),
         ("UPDATE_ROLLBACK_IN_PROGRESS", "is changing"),
         ("ROLLBACK_COMPLETE", "The last change of the stack failed"),
@@ -169,6 +173,6 @@ def test_even_size_warns_that_fault_tolerance_does_not_improve(after: int, warne
     ],
 )
 def test_stack_status_is_described_in_a_sentence(status: str, sentence: str) -> None:
-    change = summary.describe_running_or_failed_stack_operation(status)
+    change = summary.describe_running_or_failed_stack_operation(StackStatus(status))
     assert sentence in change
     assert bool(change) == bool(sentence)

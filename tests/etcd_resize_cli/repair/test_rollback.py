@@ -94,5 +94,7 @@ def test_rollback_is_not_repeated_without_another_resource_to_skip(monkeypatch: 
 def test_rollback_of_the_users_root_stack_is_left_to_the_user() -> None:
     account = mock_account(INSTANCE_TYPE)
     with pytest.raises(CommandError, match=f"--stack-name platform --resources-to-skip {SKIPPED[0]}$"):
-        rollback.continue_rollback(account, replace(STACK, root_name="platform"), lambda: INVENTORY, Mock())
+        rollback.continue_rollback(
+            account, replace(STACK, root_id="arn:stack/platform/1"), lambda: INVENTORY, Mock()
+        )
     account.client().continue_update_rollback.assert_not_called()

@@ -118,7 +118,7 @@ def test_status_prints_the_way_out_of_an_update_without_a_rollback(
     desk.run_commands(["! sam deploy --disable-rollback --parameter-overrides ClusterName=refused"])
     assert world.status == "UPDATE_FAILED"
     printed = desk.run_commands([f"etcd-resize status --region {playground.region} || true"])
-    (command,) = re.findall(r"run (aws --region .* rollback-stack .*)", printed)
+    (command,) = re.findall(r"Next: (aws cloudformation rollback-stack .* --region .*)", printed)
     desk.run_commands([command])
     assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_COMPLETE"
     desk.deploy(["etcd-resize resize 2"])

@@ -1,0 +1,89 @@
+"""Test what the commands say about each status of the stack."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.report import HealthReport
+from etcd_resize.model.stack_status import STATUS_RULES, StackStatus
+from etcd_resize_cli.cloud.stacks import Stack, require_updatable
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.errors import CommandError
+from tests.support.fakes.account import FakeAccount
+
+ROLLBACK = "aws cloudformation rollback-stack --stack-name"
+UNPROTECT = (
+    "aws cloudformation update-termination-protection --no-enable-termination-protection --stack-name etcd"
+)
+
+
+def run_status(status: str, **description: Any) -> int:
+    account = FakeAccount("etcd")
+    (stack,) = account.describe_stacks()["Stacks"]
+    account.describe_stacks = lambda **_: {"Stacks": [stack | description | {"StackStatus": status}]}
+    account.describe_events = lambda **_: {}
+    return account.run_command("status")
+
+
+@pytest.mark.parametrize(
+    ("description", "root"), [({}, "etcd"), ({"RootId": "arn:stack/platform/1"}, "platform")]
+)
+def test_disabled_rollback_is_a_warning_with_a_next_step(
+    description: dict[str, str], root: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run_status("UPDATE_FAILED", **description) == 0
+    printed = capsys.readouterr().out
+    assert printed.startswith("etcd works, but needs attention")
+    assert printed.endswith(f"\nNext: {ROLLBACK} {root}\n")
+
+
+def test_express_mode_gets_an_explanation_instead_of_a_rollback(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_status("UPDATE_FAILED", DeploymentConfig={"Mode": "EXPRESS"}) == 0
+    printed = capsys.readouterr().out
+    assert printed.count("AWS cannot roll back express mode") == 1
+    assert ROLLBACK not in printed
+
+
+def test_unknown_status_is_named_and_does_not_fail_the_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_status("MOVE_PAUSED") == 0
+    assert "does not know: MOVE_PAUSED" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"report_error": Problem("unbuilt", "a package is missing")},
+        {
+            "resource_problems": [
+                Problem("missing", "the code is no longer in S3", command="etcd-resize deploy")
+            ]
+        },
+    ],
+)
+def test_rollback_precedes_a_deployment_even_without_a_health_report(fault: dict[str, Any]) -> None:
+    situation = Situation(HealthReport(), status="UPDATE_FAILED", root_name="etcd", **fault)
+    assert choose_next_command(diagnose_problems(situation)) == f"{ROLLBACK} etcd"
+
+
+def test_protected_stack_is_created_again_with_its_protection(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_status("ROLLBACK_COMPLETE", EnableTerminationProtection=True) == 1
+    assert f"Next: {UNPROTECT} && etcd-resize deploy --termination-protection on\n" in capsys.readouterr().out
+
+
+def test_deploy_names_the_command_that_lets_it_delete_a_protected_stack() -> None:
+    stack = Stack("etcd", "arn:stack", "ROLLBACK_COMPLETE", {}, {}, has_termination_protection=True)
+    with pytest.raises(CommandError, match=f"\n  {UNPROTECT}$"):
+        StackChanger(Mock(), "etcd", Mock())._delete_failed_stack(stack)
+
+
+@pytest.mark.parametrize("status", [status for status in STATUS_RULES if status.way_out])
+def test_each_refusal_names_a_way_out(status: StackStatus) -> None:
+    with pytest.raises(CommandError, match=r"etcd-resize \w|aws cloudformation|AWS Support"):
+        require_updatable(Stack("etcd", "arn:stack", status, {}, {}))
