@@ -1,14 +1,17 @@
 """Break clusters in several ways at once, run commands, and then follow the advice of ``status``.
 
-The real commands and functions run against a simulated stack, which knows the truth that they cannot see. Three
+The real commands and functions run against a simulated stack, which knows the truth that they cannot see. Four
 properties must hold:
 
 - No action takes a working quorum away, unless the user was told.
 - Each ``Next:`` parses, and its command does not refuse it.
-- Within four commands the cluster is healthy, or ``status`` names what a person must do.
+- Within four commands the cluster is healthy, or ``status`` names what a person must do. A stack that can only be
+  deleted ends deleted.
+- No advice discards acknowledged writes without saying so.
 
-The cases of three members are enumerated: every pair of faults against every command, and every command between the
-check and the step of another. Other sizes, and failed updates, are drawn. CI runs the first shard of each kind.
+The cases of three members are enumerated: every pair of faults against every command, every command between the check
+and the step of another, and every failed status of the stack beside stopped and terminated members. Other sizes, and
+failed updates, are drawn. CI runs the first shard of each kind.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import combinations, count, product
+from itertools import combinations, combinations_with_replacement, count, product
 from typing import Any, TypeVar
 
 import pytest
@@ -27,7 +30,7 @@ from etcd_resize.planning.safety import Verdict
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.interleaving import Interleaving
-from tests.support.fakes.outage_scenario import Scenario
+from tests.support.fakes.outage_scenario import FAILED_STATUSES, Scenario
 from tests.support.fakes.simulated_recovery import SimulatedOperations
 
 Fault = tuple[Any, ...]
@@ -50,6 +53,7 @@ COMMANDS = (
 OUTAGES = [*product((*combinations(FAULTS, 1), *combinations(FAULTS, 2)), COMMANDS)]
 # CloudFormation itself refuses a second update.
 RACES = [pair for pair in product(COMMANDS, COMMANDS) if not {*pair} <= {*UPDATES}]
+MEMBER_STATES = [*combinations_with_replacement(("healthy", "stopped", "terminated"), len(NUMBERS))]
 
 
 def list_shards(total: int) -> list[object]:
@@ -103,6 +107,25 @@ def test_every_pair_of_faults_against_every_command(shard: int) -> None:
 def test_every_command_between_the_check_and_the_step_of_another(shard: int) -> None:
     for first, second in select_shard(RACES, shard, 10):
         check_race(first, second)
+
+
+@pytest.mark.parametrize("shard", list_shards(5))
+@pytest.mark.parametrize("status", FAILED_STATUSES)
+def test_advice_leads_out_of_every_failed_status(status: str, shard: int) -> None:
+    for states, is_protected in product(select_shard(MEMBER_STATES, shard, 5), (False, True)):
+        with create_scenario(size=3) as scenario:
+            for number, state in enumerate(states, 1):
+                scenario.inject_fault(state, number)
+            scenario.fail_stack(status, is_protected=is_protected)
+            scenario.follow_advice()
+            if status.startswith(("CREATE_", "ROLLBACK_", "DELETE_")):
+                assert scenario.lifecycle.status == "DELETE_COMPLETE"
+            elif status == "IMPORT_ROLLBACK_FAILED":
+                assert "AWS Support" in "".join(scenario.transcript)
+            else:
+                assert scenario.check_status()[0].is_healthy
+                assert scenario.lifecycle.status.endswith("ROLLBACK_COMPLETE")
+                assert scenario.lifecycle.is_protected == is_protected
 
 
 @pytest.mark.parametrize("shard", list_shards(30))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -17,10 +18,13 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
 from etcd_resize.model.records import State
+from etcd_resize.model.stack_status import Allows, StackStatus
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud.stacks import require_allowed
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.summary import format_health_headline
@@ -34,13 +38,19 @@ from tests.support.fakes import events
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.failed_stack import LifecycleOperations, StackLifecycle
+from tests.support.fakes.simulated_recovery import SimulatedStack
 
 MAX_ADVISED_COMMANDS = 4
 FAULTS = (
     *["hidden", "cut", "stopped"] * 3,
     *("all hidden", "crashed", "terminated", "slow", "removed", "added voter", "added learner"),
 )
+FAILED_STATUSES = tuple(
+    status.value for status in StackStatus if re.search("FAILED|ROLLBACK_COMPLETE$", status)
+)
+DATA_LOSS_PATTERN = re.compile(r"[Ww]rites [^.\n]* lost|has all writes up to|including any data")
+"""What the advice or its command must have said if acknowledged writes are gone."""
 WARNINGS = ("Clients cannot write meanwhile", "may still serve clients, and will be stopped")
 """What a command must have printed before it may interrupt a working cluster."""
 BLIND_RESTART_WARNINGS = ("without a check that the others keep the quorum", "so the quorum is unknown")
@@ -133,6 +143,9 @@ class Scenario:
         world.resize(size or self.random.choice((1, 2, 3, 4, 5, 5)))
         world.write()
         world.take_snapshot()
+        self.unsaved_write, self.revision = world.write(), world.etcd.revision
+        self.lifecycle = StackLifecycle(world)
+        self.lifecycle.install(patch)
         get_health, remove, move_leader = world.etcd.get_health, FakeGateway.remove, FakeGateway.move_leader
 
         def get_delayed_health(member: Member) -> Health:
@@ -200,6 +213,16 @@ class Scenario:
         for fault in self.random.choices(FAULTS, k=count):
             numbers = range(1, len(self.world.member_entries) + 1)
             self.inject_fault(fault, *self.random.sample(numbers, min(2, len(numbers))))
+        if self.random.random() < 0.25:
+            self.fail_stack(self.random.choice(FAILED_STATUSES), is_protected=self.random.random() < 0.5)
+
+    def fail_stack(self, status: str, *, is_protected: bool) -> None:
+        self.transcript.append(f"{status}, {'with' if is_protected else 'without'} termination protection")
+        self.lifecycle.fail(status, is_protected=is_protected)
+        if (
+            status == "ROLLBACK_COMPLETE"
+        ):  # CloudFormation has deleted all instances, so no data is left to lose.
+            self.revision = 0
 
     def inject_fault(self, fault: str, number: int = 1, peer_number: int = 0) -> None:
         """Break the member with this number. A cut separates it from the member with ``peer_number``."""
@@ -281,7 +304,7 @@ class Scenario:
 
     def run(self, command: str, *, confirms: bool) -> None:
         world = self.world
-        world.operations = SimulatedOperations(world, lambda _: confirms)
+        world.operations = LifecycleOperations(self.lifecycle, lambda _: confirms)
         world.stopped_by_command.clear()
         self.transcript.append(f"$ {command}")
         try:
@@ -296,6 +319,8 @@ class Scenario:
                     run_maintenance_action(StackWithOldMember(world, name), event, 800)
                 case ["disconnect"]:
                     world.operations.console.print(invoke_action(world, "disconnect"))
+                case ["aws", "cloudformation", *words]:
+                    self.lifecycle.run_aws_command(*words)
                 case _:
                     self.dispatch(build_parser().parse_args(shlex.split(command)), world.operations)
         except (CommandError, EtcdResizeError) as error:
@@ -309,8 +334,12 @@ class Scenario:
                 f"the quorum was lost without a warning: {world.unannounced_outages}"
             )
 
-    def dispatch(self, arguments: Any, operations: SimulatedOperations) -> None:
+    def dispatch(self, arguments: Any, operations: LifecycleOperations) -> None:
         world = self.world
+        if arguments.command in {"replace", "resize", "repair"}:
+            require_allowed(
+                operations.stack, Allows.REPAIR if arguments.command == "repair" else Allows.UPDATE
+            )
         if arguments.command == "restart":
             procedure.restart_members(
                 operations.account, operations.stack, arguments.members, None, operations.console
@@ -321,6 +350,10 @@ class Scenario:
             )
         elif arguments.command == "resize":
             operations.console.print(world.deploy(arguments.size).reason)
+        elif arguments.command == "deploy":
+            operations.delete_failed_creation()
+        elif arguments.command == "delete":
+            operations.run_delete(*["--without-snapshot"] * arguments.without_snapshot)
         elif arguments.dry_run:
             before = repr((world.hosts, world.state, world.etcd.history))
             operations.console.print(*RepairWorkflow(operations).describe_next_steps())
@@ -350,34 +383,66 @@ class Scenario:
     def check_status(self) -> tuple[Situation, str]:
         """Check that ``status`` claims nothing that is false, and return its situation and its next command."""
         self.world.synchronize()
-        situation = SimulatedOperations(self.world).observe_cluster()
+        situation = LifecycleOperations(self.lifecycle).observe_cluster()
         verdict = judge_cluster(situation)
         findings = verdict.findings
         headline, command = format_health_headline("etcd", verdict), choose_next_command(findings)
         self.transcript += [headline, *(f"- {finding} [{finding.obstacle}]" for finding in findings)]
         assert situation.assessment.quorum != (Quorum.LOST if self.world.etcd.has_quorum else Quorum.PRESENT)
         assert not ("is fine" in headline and (command or not situation.is_healthy))
+        assert self.world.etcd.has_quorum or not headline.startswith("etcd works")
         assert verdict.is_healthy != bool(verdict.problems)
         if not (command or situation.is_healthy):
             etcd = self.world.etcd
             # Removals that leave a single voter look like --force-new-cluster, so a person must choose the data.
             needs_choice = len(etcd.voters) == 1 and situation.assessment.needs_choice_of_data
-            assert needs_choice or etcd.hidden or etcd.broken_links or self.slow_ids, (
+            needs_support = self.lifecycle.status == "IMPORT_ROLLBACK_FAILED"
+            assert needs_choice or needs_support or etcd.hidden or etcd.broken_links or self.slow_ids, (
                 "a command could have fixed this"
             )
             assert any(finding.remedy for finding in findings), "nothing says what a person must do"
         return situation, command.removeprefix("etcd-resize ")
 
     def follow_advice(self) -> None:
+        """Run each ``Next:`` until there is none, and check that no data was discarded without a warning."""
         for _ in range(MAX_ADVISED_COMMANDS):
-            if not (command := self.check_status()[1]):
-                return
-            try:
-                self.run(command, confirms=True)
-            except CommandError as error:
-                # A restart may turn out not to help. Only a person may then decide to give up data.
-                if "--give-up" in str(error) and "Restarting" in self.transcript[-1]:
-                    return
-                if "not healthy yet" not in str(error):
-                    pytest.fail(f"the advised command was refused: {error}")
-        assert not self.check_status()[1], "the advice does not end"
+            line = self.check_status()[1]
+            if not (line and all(map(self.run_advised_command, line.split(" && ")))):
+                break
+        else:
+            assert not self.check_status()[1], "the advice does not end"
+        if self.lifecycle.status == "DELETE_COMPLETE":
+            uris = self.world.bucket.snapshots
+            is_data_lost = max(map(snapshot_names.extract_revision, uris)) < self.revision
+        else:
+            database = self.world.read_database()
+            is_data_lost = database is not None and self.unsaved_write not in database.writes
+        assert not is_data_lost or DATA_LOSS_PATTERN.search("\n".join(self.transcript)), (
+            "data was discarded silently"
+        )
+
+    def run_advised_command(self, command: str) -> bool:
+        """Run a command, and return whether ``status`` can give further advice. A refusal fails the test."""
+        status = self.lifecycle.status
+        try:
+            self.run(command.removeprefix("etcd-resize "), confirms=True)
+        except CommandError as error:
+            # A restart may turn out not to help. Only a person may then decide to give up data.
+            if "--give-up" in str(error) and "Restarting" in self.transcript[-1]:
+                return False
+            # A repair recovers the quorum before it finds that the stack accepts no update.
+            if "AWS Support" in str(error) and "will be replaced" in self.transcript[-1]:
+                return False
+            # As status has announced, delete may first print steps that save the data. The last one deletes the stack.
+            if (
+                command.endswith("delete")
+                and "how to save the data" in "".join(self.transcript)
+                and (step := re.search("etcd-resize delete --without-snapshot$", str(error)))
+            ):
+                return self.run_advised_command(step[0])
+            # The function protects silent members even after a failed creation. The next delete says how to save them.
+            if (status, self.lifecycle.status) == ("ROLLBACK_FAILED", "DELETE_FAILED"):
+                return True
+            if "not healthy yet" not in str(error):
+                pytest.fail(f"the advised command was refused: {error}")
+        return self.lifecycle.status != "DELETE_COMPLETE"
