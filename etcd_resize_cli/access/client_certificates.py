@@ -133,7 +133,10 @@ class Application:
                 f" etcd-resize client list shows a new one, run etcd-resize client renew {self.name}"
             ) from error
         try:
-            store.store_files({**response["Files"], **extra_files})
+            files = {
+                name: connection.clean_bundle_file(name, text) for name, text in response["Files"].items()
+            }
+            store.store_files({**files, **extra_files})
         except BaseException:
             with suppress(BotoCoreError, ClientError, CommandError):
                 request = operations.RevokeCertificates(

@@ -84,9 +84,13 @@ def _describe_private_key_conflict(bundle: Mapping[str, str], stored: Mapping[st
 
 def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> bytes:
     """Download the CA certificate, the shared client certificate or its key from the stack's S3 bucket."""
-    content = bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
-    # Up to release 0.12, a stack published the user's file as it was uploaded, even with the CA's key in it.
-    return normalize_blocks(content.decode(errors="replace")).encode() if file == CA_FILE else content
+    content = account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read()
+    return clean_bundle_file(file, content.decode(errors="replace")).encode()
+
+
+def clean_bundle_file(file: str, text: str) -> str:
+    """Return a client's file as it may be saved. Up to release 0.12, a stack's ``ca.pem`` could have the CA's key."""
+    return normalize_blocks(text) if file == CA_FILE else text
 
 
 def read_local_certificate_files(account: Account, stack: Stack) -> list[str]:

@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
+from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.model import snapshot_names
@@ -91,12 +92,12 @@ class ClusterConnection:
         properties = self.settings_properties
         endpoints = [desired.identity.client_url for desired in self.desired_members]
         user = None
-        if properties["EtcdUser"]:
-            user = User(properties["EtcdUser"], self._read_password(properties["EtcdPasswordSecret"]))
+        if name := parse_setting(properties, "EtcdUser"):
+            user = User(name, self._read_password(properties["EtcdPasswordSecret"]))
         credentials = self._find_client_credentials() if properties["Tls"] == "on" else None
         addresses = [desired.identity.address for desired in self.desired_members]
         # A former member that has started again without its data has the same cluster ID, but lists no own member.
-        if existing := [*filter(None, properties["ExistingEndpoints"].split(","))]:
+        if existing := parse_setting(properties, "ExistingEndpoints"):
             with suppress(Refused, Retryable):
                 view = self._members_client.connect(existing, credentials, user).view()
                 if view.has_any_host(addresses):

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
+from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
@@ -22,7 +23,9 @@ _FIRST_RELEASE_WITH_IMPORT = (0, 8)
 
 def _get_adopted_location(properties: Mapping[str, str]) -> str:
     """Return the user's object from which a stack with these properties reads its CA, or an empty string."""
-    return properties.get("ExistingTlsBucketKey", "") if properties.get("ExistingEndpoints") else ""
+    return (
+        properties.get("ExistingTlsBucketKey", "") if parse_setting(properties, "ExistingEndpoints") else ""
+    )
 
 
 def is_import_pending(stack: Stack) -> bool:
@@ -73,7 +76,7 @@ def _check_location_change(before: Mapping[str, str], after: Mapping[str, str], 
             f"the members' certificates were signed by the CA at {adopted_location}",
             "set ExistingTlsBucketKey to it again, and keep it until an update has cleared ExistingEndpoints",
         )
-    if location and not (after["ExistingEndpoints"] or is_restored):
+    if location and not (parse_setting(after, "ExistingEndpoints") or is_restored):
         raise Refused(
             "the cluster already has a certificate authority, which ExistingTlsBucketKey cannot replace",
             "leave it empty, or create a new stack from a snapshot with this parameter",

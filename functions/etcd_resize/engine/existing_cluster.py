@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 from etcd_resize.cloudformation.member_spec import choose_etcd_source, collect_user_configuration
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.request import Settings, changes_settings
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Retryable
 from etcd_resize.etcd import releases
@@ -94,8 +94,7 @@ def check_upgrade_keeps_login(stack: Stack, state: State, view: ClusterView) -> 
     settings, record = stack.settings, stack.stored_settings
     if settings.endpoints or not settings.user or stack.can_log_in_by_certificate:
         return
-    before, after = dict(record.previous_properties), dict(record.properties)
-    if all(before.get(name) == after[name] for name in VERSION_PARAMETERS):
+    if not changes_settings(record, *VERSION_PARAMETERS):
         return
     if not releases.is_3_4(view.version) or any(
         releases.is_newer_than_3_4(voter.health.version) for voter in view.voters
@@ -115,8 +114,7 @@ def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:
     Otherwise, return a warning about other clients, or an empty string. The password is tested separately, because
     the functions do not use it as long as their certificate works.
     """
-    before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
-    is_unchanged = all(before.get(name) == after.get(name) for name in _LOGIN_PARAMETERS)
+    is_unchanged = not changes_settings(stack.stored_settings, *_LOGIN_PARAMETERS)
     if is_unchanged or not stack.authority or stack.can_log_in_by_certificate:
         return ""
     registry = stack.services.state_store.read_client_certificate_registry(stack.prefix)

@@ -44,7 +44,7 @@ def check_existing_endpoints_are_other_voters(
     other_urls = [
         url for voter in view.voters if not voter.hosts & state.addresses for url in voter.client_urls
     ]
-    if unlisted := [url for url in stack.settings.endpoints if url not in other_urls]:
+    if unlisted := [url for url in stack.settings.endpoints if url.lower() not in map(str.lower, other_urls)]:
         hand_over = f". To hand the cluster over, set it to {','.join(other_urls)}" if other_urls else ""
         raise Refused(
             f"the stack owns its cluster, and {unlisted[0]} in ExistingEndpoints is not among its other voters",

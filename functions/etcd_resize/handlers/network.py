@@ -234,7 +234,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
         return ResourceResponse(physical_id or NEW_STACK_ID)
-    if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"]:
+    if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"].strip():
         _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
     _check_new_subnets_reach_s3(request)
     markers = properties["Markers"]

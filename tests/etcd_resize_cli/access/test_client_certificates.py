@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError
 
+from etcd_resize.certificates import pki
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, RestartMember
 from etcd_resize_cli.__main__ import main
@@ -17,7 +18,8 @@ from etcd_resize_cli.access import bundles, client_certificates, connection
 from etcd_resize_cli.cloud import stack_watcher
 from tests.support.fakes.described_stack import STACK
 
-BUNDLE_FILES = {name: f"new {name}" for name in bundles.BUNDLE_FILE_NAMES.values()}
+CA = pki.create_ca("theirs", 1_795_000_000.0)
+BUNDLE_FILES = {"ca.pem": CA.certificate, "client.pem": "new certificate", "client-key.pem": "new key"}
 
 
 @pytest.fixture
@@ -31,7 +33,8 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
             requests.append((event["action"], event.get("serial", "")))
             if event.get("name") == "interrupted":
                 raise KeyboardInterrupt
-        issued = {"Files": BUNDLE_FILES, "Serial": "1a", "Expires": 0, "Kubernetes": False, "Secret": ""}
+        files = {**BUNDLE_FILES, "ca.pem": CA.certificate + CA.key}  # Release 0.12 could send this.
+        issued = {"Files": files, "Serial": "1a", "Expires": 0, "Kubernetes": False, "Secret": ""}
         return {**issued, "Authentication": "enabled", "Others": ""}
 
     monkeypatch.setenv("AWS_REGION", "eu-west-1")

@@ -52,9 +52,10 @@ def assert_refused_without_changing_keys(world: FakeStack, message: str, **chang
     assert world.bucket.key_store == before
 
 
-def test_import_keeps_the_instances_and_allows_a_change_of_the_ca(migrated: FakeStack) -> None:
+@pytest.mark.parametrize("empty", ["", " "])
+def test_import_keeps_the_instances_and_allows_a_change_of_the_ca(migrated: FakeStack, empty: str) -> None:
     entries, keys = migrated.member_entries, migrated.bucket.key_store
-    assert migrated.send_settings_event(ExistingEndpoints="")["Warnings"] == SHARED_CA_WARNING
+    assert migrated.send_settings_event(ExistingEndpoints=empty)["Warnings"] == SHARED_CA_WARNING
     assert json.loads(keys.pop(LOCATION)).items() <= json.loads(keys[OWN_CA]).items()
     for numbers in ("1", "1,2", "2,1", "2"):
         migrated.resize(3, TlsAuthorities=numbers)

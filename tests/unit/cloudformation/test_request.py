@@ -16,6 +16,7 @@ from etcd_resize.cloudformation.request import (
     VOTER_RESOURCE_TYPE,
     ClusterProperties,
     Settings,
+    changes_settings,
     normalize_event,
     parse_request,
     parse_signing_time,
@@ -24,6 +25,7 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.records import StoredSettings
 from scripts.interface import files
 from tests.support.fakes import events
 from tests.support.fakes.events import build_cluster_properties, build_event, build_member_properties
@@ -299,3 +301,19 @@ def test_image_may_have_docker_scheme() -> None:
 )
 def test_date_is_parsed_from_the_response_url(query: str, expected: int) -> None:
     assert parse_signing_time(f"https://127.0.0.1:9/response?{query}") == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "respelled", "other"),
+    [
+        ("EtcdVersion", "3.6.5", " v3.6.5", "3.6.6"),
+        ("EtcdUser", "root", "root ", ""),
+        ("Domain", "etcd.internal", "Etcd.Internal.", "no longer valid"),
+        ("ExistingEndpoints", "http://a:1,http://b:1", "http://a:1/, http://b:1", " "),
+    ],
+)
+def test_another_spelling_is_no_change_of_a_setting(
+    name: str, value: str, respelled: str, other: str
+) -> None:
+    assert not changes_settings(StoredSettings("id", ((name, value),), ((name, respelled),)), name)
+    assert changes_settings(StoredSettings("id", ((name, value),), ((name, other),)), name)

@@ -9,6 +9,7 @@ from etcd_resize.cloudformation.member_spec import (
     choose_etcd_source,
     collect_user_configuration,
 )
+from etcd_resize.cloudformation.request import changes_settings, parse_setting
 from etcd_resize.engine import existing_cluster, ownership
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.control_loop import ControlLoop
@@ -41,7 +42,7 @@ def check_running_cluster(
 ) -> tuple[ClusterView, list[str]]:
     """Raise Refused if the running cluster cannot take the new settings. Otherwise, return its view and warnings."""
     settings = stack.settings
-    had_existing_endpoints = bool(dict(record.previous_properties).get("ExistingEndpoints"))
+    had_existing_endpoints = bool(parse_setting(dict(record.previous_properties), "ExistingEndpoints"))
     replaces_members = record.markers.current != record.previous_markers.current
     changes_members = replaces_members or settings.size != len(state.members)
     becomes_standalone = had_existing_endpoints and not settings.endpoints
@@ -70,10 +71,8 @@ def _check_upgrade_keeps_v2_api(
     Otherwise, return a warning about the v2 API, or an empty string. Replacing single members, as healing does, is
     not an upgrade unless the same update also selects a different etcd.
     """
-    settings, before, after = stack.settings, dict(record.previous_properties), dict(record.properties)
-    selects_other_etcd = any(
-        before.get(name) != after[name] for name in ("EtcdVersion", "EtcdRelease", "EtcdImage")
-    )
+    settings = stack.settings
+    selects_other_etcd = changes_settings(record, "EtcdVersion", "EtcdRelease", "EtcdImage")
     if not v2_api.is_supported_by(view.version) or not (changes_members or selects_other_etcd):
         return ""
     new_version = choose_etcd_source(
