@@ -18,7 +18,7 @@ MAX_DELETIONS = 10
 logger = logging.getLogger(__name__)
 
 
-class KeyStore(Protocol):
+class KeyValueStore(Protocol):
     """The keys of the running cluster. The methods raise Refused or Retryable."""
 
     def list_keys(self, start: bytes, end: bytes) -> list[bytes]:
@@ -31,7 +31,7 @@ class KeyStore(Protocol):
         """Delete a key if it exists."""
 
 
-def find_paused_clusters(store: KeyStore, *, delete_resumed: bool) -> tuple[str, ...] | None:
+def find_paused_clusters(store: KeyValueStore, *, delete_resumed: bool) -> tuple[str, ...] | None:
     """Return the prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown.
 
     With ``delete_resumed``, the records of the other clusters are deleted, so that a later pause for maintenance is
@@ -56,6 +56,6 @@ def find_paused_clusters(store: KeyStore, *, delete_resumed: bool) -> tuple[str,
     return tuple(paused)
 
 
-def find_live_prefixes(store: KeyStore, keys: Iterable[str]) -> list[str]:
+def find_live_prefixes(store: KeyValueStore, keys: Iterable[str]) -> list[str]:
     """Return the prefixes of the Patroni clusters whose marker keys are among ``keys``. Both are in base64."""
     return sorted(map(encode_key, find_patroni_prefixes({*map(decode_key, keys)}, store.read_value)))
