@@ -17,7 +17,7 @@ needs the private methods of a class in a lower layer.
 Release 0.2:
 
 - ``aws.bucket`` reads the records that ``takeover`` migrates, and stores a member's response in the old format.
-- ``certificates.authority`` keeps the old keys of the stored CA, so that an upgrade can be rolled back.
+- ``certificates.importing`` keeps the old keys of the stored CA, so that an upgrade can be rolled back.
 - ``cloudformation.request`` accepts the Delete of ``VOTER_RESOURCE_TYPE``.
 - ``cloudformation.user_data_parts`` does not split UserData that this release returned in one piece.
 - ``model.specs.CRL_ETCD_KEY`` is the key from which its instances read the revocation list.
@@ -27,7 +27,7 @@ Release 0.2:
 
 Release 0.4 and earlier:
 
-- ``certificates.authority`` replaces a shared client certificate that has a common name.
+- ``certificates.issuing`` replaces a shared client certificate that has a common name.
 - ``handlers.network`` keeps the public addresses of existing members.
 - ``planning.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
 - ``resources.settings.markers`` and ``planning.replacement.markers`` derive the replacement markers, which were not
@@ -80,7 +80,7 @@ Release 0.10 and earlier:
 
 Release 0.12 and earlier:
 
-- ``certificates.authority`` rewrites the copies of the CA bundle that have the user's file as it was uploaded.
+- ``certificates.issuing`` rewrites the copies of the CA bundle that have the user's file as it was uploaded.
   ``instance.agent_status`` ignores the other text of that file, which stays on the existing instances.
 
 All releases:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from etcd_resize.certificates import importing
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.engine.stack import Stack
@@ -104,7 +105,7 @@ def _check_members_use_authority(
 def import_authority_if_pending(stack: Stack) -> None:
     """Copy the verified CA into the stack's bucket if this update imports it. Call this after all checks."""
     if stack.authority and is_import_pending(stack):
-        stack.authority.import_adopted_authority()
+        importing.import_adopted_authority(stack.authority)
 
 
 def build_shared_ca_warning(stack: Stack) -> str:
@@ -112,7 +113,9 @@ def build_shared_ca_warning(stack: Stack) -> str:
     if not stack.authority:
         return ""
     is_new_stack = not stack.stored_settings.previous_properties
-    is_imported = stack.authority.inherits_user_authority() if is_new_stack else is_import_pending(stack)
+    is_imported = (
+        importing.inherits_user_authority(stack.authority) if is_new_stack else is_import_pending(stack)
+    )
     return SHARED_CA_WARNING if is_imported else ""
 
 

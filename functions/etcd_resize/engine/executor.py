@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from etcd_resize.certificates import issuing, revocation
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
@@ -281,10 +282,10 @@ class StepExecutor:
         if not authority:
             return managed, ""
         self.stack.services.instances.verify_member_instance(desired, self.request.stack_id)
-        signed = authority.issue_member_certificate(
-            desired.identity, self.statuses.get(desired.identity, InstanceStatus()).public_key
+        signed = issuing.issue_member_certificate(
+            authority, desired.identity, self.statuses.get(desired.identity, InstanceStatus()).public_key
         )
-        pem = self._sent_pems[desired.identity] = signed.certificate + authority.build_crl()
+        pem = self._sent_pems[desired.identity] = signed.certificate + revocation.build_crl(authority)
         return replace(managed, certificates=(*managed.certificates, (signed.serial, signed.expires))), pem
 
     def _build_restore_source_and_cluster_token(self, recovery: RecoveryRecord) -> tuple[str, str]:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
+from etcd_resize.certificates import issuing
 from etcd_resize.cloudformation.member_spec import choose_etcd_source, collect_user_configuration
 from etcd_resize.cloudformation.request import Settings, changes_settings
 from etcd_resize.engine.stack import Stack
@@ -245,7 +246,7 @@ def _probe_ports(stack: Stack, state: State, members: Sequence[Member]) -> PortP
         *select_urls(url for voter in voters for url in voter.client_urls),
     }
     peer_urls = select_urls(url for voter in voters for url in voter.peer_urls)
-    peer_credentials = stack.authority.issue_peer_probe_credentials() if stack.authority else None
+    peer_credentials = issuing.issue_peer_probe_credentials(stack.authority) if stack.authority else None
     gateway = stack.connect(state)
     for _ in range(PROBE_ATTEMPTS if voters else 1):
         probes = gateway.probe_ports(sorted(client_urls), peer_urls, peer_credentials)

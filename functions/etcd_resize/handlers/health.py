@@ -20,7 +20,7 @@ from aws_lambda_powertools import Logger
 from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize.aws import heartbeat
-from etcd_resize.certificates.authority import read_certificate_expiries
+from etcd_resize.certificates.issuing import read_certificate_expiries
 from etcd_resize.engine import new_members
 from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from etcd_resize.certificates import issuing, revocation
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop
 from etcd_resize.engine.plan_gate import PlanGate
@@ -109,7 +110,7 @@ def _issue_certificate(
     """Issue or renew a client certificate, and return its files."""
     is_renewal = isinstance(request, operations.RenewCertificate)
     name, now = request.name, stack.services.clock.time()
-    if not authority.matches_shared_key_checksum(request.proof):
+    if not issuing.matches_shared_key_checksum(authority, request.proof):
         raise Refused(
             "the request does not prove access to the shared bundle", "run etcd-resize client again"
         )
@@ -141,7 +142,7 @@ def _issue_certificate(
     reply: operations.Issuance = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
     if request.dry_run:
         return {**reply, "Authentication": _read_authentication_status(stack)}
-    signed = authority.issue_application_certificate(name, is_user=kubernetes)
+    signed = issuing.issue_application_certificate(authority, name, is_user=kubernetes)
     issued = IssuedCertificate(
         name, signed.serial, signed.expires, authority.trusted_ca_numbers, kubernetes, request.secret
     )
@@ -218,7 +219,7 @@ def _revoke_certificates_and_distribute_crl(
             clients,
             selected,
             members,
-            authority.count_revoked_certificates(),
+            revocation.count_revoked_certificates(authority),
             decisions.get_crl_capacity(stack.state),
         )
 

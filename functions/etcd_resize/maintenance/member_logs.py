@@ -12,6 +12,7 @@ import secrets
 from collections.abc import Collection
 from concurrent import futures
 
+from etcd_resize.certificates import issuing
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.model import log_keys
@@ -97,7 +98,7 @@ def _presign_log_upload(stack: Stack, folder: str, member: DesiredMember) -> tup
 
 def _read_function_credentials(stack: Stack) -> Credentials | None:
     """Return the functions' credentials, whose key signs the upload command, or None without TLS."""
-    return stack.authority.ensure_function_credentials(renew=False) if stack.authority else None
+    return issuing.ensure_function_credentials(stack.authority, renew=False) if stack.authority else None
 
 
 class LogSaver:

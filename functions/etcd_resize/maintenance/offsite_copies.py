@@ -11,6 +11,7 @@ import json
 import logging
 from dataclasses import replace
 
+from etcd_resize.certificates import importing
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
@@ -65,7 +66,8 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
         != written_clients
     ):
         bucket.write_object(
-            f"{folder}{AUTHORITY_EXPORT_FILE}", stack.authority.export_authorities(state.members, clients)
+            f"{folder}{AUTHORITY_EXPORT_FILE}",
+            importing.export_authorities(stack.authority, state.members, clients),
         )
         written_clients = clients
 

@@ -11,6 +11,7 @@ from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
+from etcd_resize.certificates import revocation
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable, Unreached
@@ -223,7 +224,7 @@ class MemberDataClient:
         if not self.stack.authority:
             return ""
         self.stack.services.instances.verify_member_instance(member, self.stack_id)
-        return self._get_instance_status(member).certificate + self.stack.authority.build_crl()
+        return self._get_instance_status(member).certificate + revocation.build_crl(self.stack.authority)
 
     def _send_command_with_retries(self, member: DesiredMember, text: str) -> None:
         """Send an idempotent command to the member's instance, and retry it until a timeout expires."""

@@ -26,6 +26,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
+from etcd_resize.certificates import issuing
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
@@ -136,7 +137,7 @@ class PrefixRestore:
     def _has_proof_of_access(self) -> bool:
         """Return whether the caller has read the shared client key, or without TLS, the function's secret."""
         if authority := self._stack.authority:
-            return authority.matches_shared_key_checksum(self._request.proof)
+            return issuing.matches_shared_key_checksum(authority, self._request.proof)
         secret = self._folder.read_object(format_proof_key(self._stack.cluster))
         expected = hashlib.sha256(secret or b"").hexdigest()
         return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())

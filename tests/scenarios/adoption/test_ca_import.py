@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.certificates import pki
+from etcd_resize.certificates import importing, pki
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.membership import Member
@@ -119,7 +119,7 @@ def test_import_neither_adds_nor_drops_revocations(migrated: FakeStack) -> None:
     assert stack.authority
     # An export lists the certificates of the running members as revoked.
     clients = migrated.bucket.read_client_certificate_registry(stack.prefix)
-    keys[LOCATION] = stack.authority.export_authorities(stack.state.members, clients)
+    keys[LOCATION] = importing.export_authorities(stack.authority, stack.state.members, clients)
     migrated.resize(3, ExistingEndpoints="")
     assert keys["etcd/pki/revoked"] == revoked != b"{}"
 

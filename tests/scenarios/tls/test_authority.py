@@ -15,7 +15,7 @@ from urllib.parse import unquote
 import pytest
 from cryptography import x509
 
-from etcd_resize.certificates import pki
+from etcd_resize.certificates import importing, issuing, pki, revocation
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
 from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Missing, Refused
@@ -168,14 +168,16 @@ def parse_crl(text: str) -> tuple[int, set[str]]:
 def test_crl_number_increases_even_if_clock_goes_back() -> None:
     key_store, clock = FakeBucket(), FakeClock(now=1_795_000_000.0)
     authority = CertificateAuthority(key_store, clock, "etcd", TlsSettings(""))
-    authority.ensure_authorities()
+    importing.ensure_authorities(authority)
     end = clock.now + 1000
     key_store.key_store["etcd/pki/revoked"] = json.dumps(
         {"a": end}
     ).encode()  # This is the older format, which stores the expiry of the certificate itself.
-    lists = [parse_crl(authority.revoke_certificates({serial: end})) for serial in ("a", "b", "c")]
+    lists = [
+        parse_crl(revocation.revoke_certificates(authority, {serial: end})) for serial in ("a", "b", "c")
+    ]
     clock.now -= 60
-    lists.append(parse_crl(authority.revoke_certificates({"d": end})))
+    lists.append(parse_crl(revocation.revoke_certificates(authority, {"d": end})))
     assert [serials for _, serials in lists] == [{"a"}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d"}]
     numbers = [number for number, _ in lists]
     assert numbers == sorted(set(numbers))
@@ -186,12 +188,12 @@ def test_concurrent_revocations_are_both_kept() -> None:
     first, second = (
         CertificateAuthority(key_store.open_store(), clock, "etcd", TlsSettings("")) for _ in range(2)
     )
-    first.ensure_authorities()
+    importing.ensure_authorities(first)
     end, concurrent = clock.now + 1000, []
     key_store.s3.before_next_write = lambda: concurrent.append(
-        parse_crl(second.revoke_certificates({"b": end}))
+        parse_crl(revocation.revoke_certificates(second, {"b": end}))
     )
-    number, serials = parse_crl(first.revoke_certificates({"a": end}))
+    number, serials = parse_crl(revocation.revoke_certificates(first, {"a": end}))
     assert serials == {"a", "b"}
     assert [number > before for before, _ in concurrent] == [True]
 
@@ -245,7 +247,10 @@ def test_only_the_verified_certificate_is_returned_for_a_signed_command() -> Non
     identity = stack.reload().members[0].identity
     certificate = stack.services.proxy.get_instance_statuses([identity])[identity].certificate
     assert stack.authority
-    assert stack.authority.renew_member_certificate(identity, f"REST\n{certificate}more\n") == certificate
+    assert (
+        issuing.renew_member_certificate(stack.authority, identity, f"REST\n{certificate}more\n")
+        == certificate
+    )
 
 
 # Test the revocation list and the chain that come with the CA of an existing cluster.
@@ -262,9 +267,11 @@ def test_imported_entries_last_until_no_member_trusts_their_ca() -> None:
 
     def list_revoked(numbers: tuple[int, ...], in_use: tuple[int, ...]) -> list[int]:
         authority = CertificateAuthority(bucket, clock, "etcd", TlsSettings("", numbers, "", "theirs/ca"))
-        authority.ensure_authorities()
-        authority.prune_crl(in_use)
-        return [entry.serial_number for entry in x509.load_pem_x509_crl(authority.build_crl().encode())]
+        importing.ensure_authorities(authority)
+        revocation.prune_crl(authority, in_use)
+        return [
+            entry.serial_number for entry in x509.load_pem_x509_crl(revocation.build_crl(authority).encode())
+        ]
 
     for numbers in ((1,), (1,), (1, 2), (2, 1)):
         assert list_revoked(numbers, in_use=numbers) == [0xABC]
@@ -290,8 +297,8 @@ def test_member_keeps_its_chain_unless_etcd_would_take_it_as_revoked(tmp_path: P
     )
     authority = CertificateAuthority(bucket, FakeClock(now=NOW), "etcd", TlsSettings("theirs/ca"))
     identity = Identity("etcd", "etcd-1", "10.0.0.1")
-    issued = authority.issue_member_certificate(identity, generate_key_pair()[0]).certificate
+    issued = issuing.issue_member_certificate(authority, identity, generate_key_pair()[0]).certificate
     assert issued.endswith(certificate)
-    assert authority.renew_member_certificate(identity, issued) == issued
+    assert issuing.renew_member_certificate(authority, identity, issued) == issued
     crl = pki.build_crl(pki.CaKeyPair(certificate, key), {"1000": NOW}, NOW)
     assert pki.load_ca(certificate, key, crl).chain == ""

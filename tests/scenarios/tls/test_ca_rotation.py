@@ -12,6 +12,7 @@ import pytest
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
+from etcd_resize.certificates import revocation
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
@@ -102,15 +103,15 @@ def test_revocations_of_a_retired_authority_leave_the_list_until_it_is_trusted_a
         """Return the serial numbers on the current revocation list, and the list's number."""
         authority = world.stack().authority
         assert authority
-        crl = x509.load_pem_x509_crl(authority.build_crl().encode())
-        assert len(crl) == authority.count_revoked_certificates()
+        crl = x509.load_pem_x509_crl(revocation.build_crl(authority).encode())
+        assert len(crl) == revocation.count_revoked_certificates(authority)
         number = crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
         return {entry.serial_number for entry in crl}, number
 
     def revoke(serial: str) -> None:
         authority = world.stack().authority
         assert authority
-        authority.revoke_certificates({serial: world.clock.now + 10**6})
+        revocation.revoke_certificates(authority, {serial: world.clock.now + 10**6})
         world.clock.sleep(10)
 
     revoke("a")

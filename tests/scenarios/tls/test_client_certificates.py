@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.certificates import revocation
 from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
@@ -210,8 +211,8 @@ def test_full_crl_fits_into_agent_command(
     assert authority
     for name in ("last", "orders"):
         invoke_action(world, "add", name)
-    authority.revoke_certificates(
-        {f"{2**158 + number:x}": world.clock.now + YEAR_SECONDS for number in range(capacity - 1)}
+    revocation.revoke_certificates(
+        authority, {f"{2**158 + number:x}": world.clock.now + YEAR_SECONDS for number in range(capacity - 1)}
     )
     assert invoke_action(world, "revoke", "last")["Revoked"] == 1
     assert "the revocation list is full" in invoke_action(world, "revoke", "orders")["Refused"]

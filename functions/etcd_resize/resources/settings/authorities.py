@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from etcd_resize.certificates import importing
 from etcd_resize.engine import ca_import
 from etcd_resize.engine.stack import (
     Stack,
@@ -38,10 +39,10 @@ def ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) -
     """
     if stack.authority and not stack.settings.endpoints:
         try:
-            store, inherited = stack.services.state_store, stack.authority.read_inherited_clients()
+            store, inherited = stack.services.state_store, importing.read_inherited_clients(stack.authority)
             if inherited and not store.read_client_certificate_registry(stack.prefix).certificates:
                 store.write_client_certificate_registry(stack.prefix, inherited)
-            stack.authority.ensure_authorities()
+            importing.ensure_authorities(stack.authority)
         except Refused as reason:
             if not is_rollback:
                 raise

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from etcd_resize.certificates import issuing
 from etcd_resize.cloudformation.member_spec import (
     build_member_spec,
 )
@@ -161,7 +162,7 @@ def _build_authority_warnings(stack: Stack) -> list[str]:
     if not (authority := stack.authority):
         return []
     return [
-        authority.build_expiry_warning(is_joined=bool(stack.settings.endpoints)),
+        issuing.build_expiry_warning(authority, is_joined=bool(stack.settings.endpoints)),
         authority.build_strict_tls_verification_warning(),
     ]
 
