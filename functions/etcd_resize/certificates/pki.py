@@ -126,6 +126,7 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
     except (ValueError, TypeError, UnsupportedAlgorithm) as problem:
         raise InvalidRequest(
             "the certificate and the key must be PEM, and the key without a passphrase"
+            " (DER, PKCS #7 and OpenSSL's trust settings are not supported)"
         ) from problem
     if not owners:
         raise InvalidRequest("the key does not belong to the certificate")

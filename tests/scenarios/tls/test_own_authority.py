@@ -96,7 +96,9 @@ def test_every_form_of_the_file_gives_the_same_status(form: str) -> None:
     ids=["only a key", "truncated", "not base64"],
 )
 def test_damaged_certificate_is_refused_without_being_quoted(damaged: str) -> None:
-    with pytest.raises(InvalidRequest, match=r"^the certificate and the key must be PEM, [a-z ]+$"):
+    with pytest.raises(
+        InvalidRequest, match=r"^the certificate and the key must be PEM, [^-]+ not supported\)$"
+    ):
         pki.load_ca(damaged, CA.key)
 
 

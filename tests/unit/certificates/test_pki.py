@@ -168,7 +168,7 @@ CLIENT = pki.issue_client_certificate(ISSUER, pki.CLIENT_SUBJECT, NOW.timestamp(
     ],
 )
 def test_invalid_certificate_authority_is_not_adopted(certificate: object, key: object, reason: str) -> None:
-    with pytest.raises(InvalidRequest, match=f"^{reason}$"):
+    with pytest.raises(InvalidRequest, match=f"^{reason}"):
         pki.load_ca(certificate, key)
 
 
