@@ -12,10 +12,11 @@ from etcd_resize.cloudformation.request import MemberProperties, Request, Settin
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
+from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
 from etcd_resize.model.adoption import PEER_NAME_CHECK
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord, build_cluster_token, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 
@@ -32,9 +33,8 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
     if isinstance(properties, UserDataPartProperties):
         return {"UserData": _read_user_data_overflow_chunk(services, properties)}
     if not isinstance(properties, MemberProperties):
-        if previous and (record := services.state_store.read_member_record(previous)):
-            # If the record has changed meanwhile, it belongs to a new member at the same address, and must stay.
-            services.state_store.write_member_record_if_unchanged(previous, replace(record, state="left"))
+        if previous:
+            _record_that_member_left(services, previous)
         return {}
     record = services.state_store.read_member_record(properties.identity)
     if record and _should_reuse_stored_response(record, request):
@@ -51,6 +51,19 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
     return _truncate_user_data_to_fit_response(
         request, _build_and_store_launch_attributes(stack, request, properties)
     )
+
+
+def _record_that_member_left(services: Services, identity: Identity) -> None:
+    """Mark a member's record, so that a new member at the same address does not get its UserData.
+
+    A denial is only logged, because a failure would block a rollback, and would not mark the record either.
+    """
+    try:
+        if record := services.state_store.read_member_record(identity):
+            # If the record has changed meanwhile, it belongs to a new member at the same address, and must stay.
+            services.state_store.write_member_record_if_unchanged(identity, replace(record, state="left"))
+    except Forbidden as denial:
+        logger.warning("%s", denial)
 
 
 def _compute_response_bytes_for_user_data(request: Request, attributes: Attributes) -> int:

@@ -84,6 +84,14 @@ def test_creation_rolls_back_if_a_protection_is_denied(
     assert not ec2.protections
 
 
+def test_member_whose_record_is_denied_can_be_rolled_back() -> None:
+    world = FakeStack()
+    identity, world.bucket.broken = world.allocate_identity("etcd-1"), "AccessDenied"
+    with pytest.raises(Forbidden):
+        world.send_member_event(identity)
+    assert world.send_member_event(identity, "Delete") == {}
+
+
 def test_advised_parameter_avoids_the_denied_call(ec2: DenyingEc2) -> None:
     world, ec2.denied = FakeStack(settings={"ProtectMachines": "false"}), {STOP, TERMINATION, LOOKUP}
     for size in (1, 3, 2):
