@@ -357,7 +357,8 @@ def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damag
     """
     remedy = (
         "move to a new stack while the members work. Stop your applications, log in to an instance as"
-        " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root,"
+        " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root"
+        " (if etcd asks for a user that you lack, rescue the data from the disk as that page says),"
         " and copy this file into a bucket. Then"
         f" run etcd-resize restore with it and --stack {stack.name}-2"
     )
