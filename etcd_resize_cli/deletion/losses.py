@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import list_comparable_members
 from etcd_resize.planning.health.assessment import Assessment, Condition, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
@@ -115,7 +116,8 @@ def _describe_threat_to_other_members(
         is_shared = stack.parameters.existing_endpoints or unsaved_data.had_foreign_voters(
             account, stack, state
         )
-        if is_shared and (state.members if state else stack.was_created):
+        has_left = not state.members if state else stack.status == StackStatus.ROLLBACK_COMPLETE
+        if is_shared and not has_left:
             yield (
                 "Warning: it is unknown whether the stack's members still vote in a cluster with other members. Unless"
                 " they have been removed with etcdctl member remove, that cluster may lose its quorum."

@@ -89,7 +89,7 @@ def print_restore_command(account: Account, stack: Stack, options: str) -> None:
 
     After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
     """
-    if not (catalog := read_catalog(account, stack)):
+    if not (stack.was_created and (catalog := read_catalog(account, stack))):
         return
     if not catalog.newest:
         print("The bucket has no snapshot of the cluster.")

@@ -181,3 +181,9 @@ def test_members_that_have_joined_our_cluster_are_not_forgotten_after_a_failed_d
     account = DeletableAccount("DELETE_FAILED", report=None, history=history)
     assert ("take only the last step" in read_refusal(account)) == ("foreign" not in voters)
     assert ("may lose its quorum" in account.read_prompt(FORCE)) == ("foreign" in voters)
+
+
+@pytest.mark.parametrize("status", ["ROLLBACK_FAILED", "ROLLBACK_COMPLETE"])
+def test_failed_join_warns_unless_its_rollback_has_removed_the_members(status: str) -> None:
+    account = DeletableAccount(status, {"ExistingEndpoints": "http://10.9.0.1:2379"}, state=None, report=None)
+    assert ("may lose its quorum" in account.read_prompt(FORCE)) == (status == "ROLLBACK_FAILED")
