@@ -10,7 +10,11 @@ from typing import Protocol
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import build_option_variables, format_etcd_options
-from etcd_resize.etcd.tuning import build_raft_log_settings, build_settings_for_many_clients
+from etcd_resize.etcd.tuning import (
+    build_hash_check_interval_settings,
+    build_raft_log_settings,
+    build_settings_for_many_clients,
+)
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity, build_metrics_url
 from etcd_resize.model.specs import ADVERTISED_NAME, EtcdSource, MemberSpec
@@ -43,6 +47,7 @@ def build_member_spec(
     built_in = (
         *metrics,
         *releases.build_corruption_check_settings(etcd.version, user_configuration),
+        *build_hash_check_interval_settings(etcd.version, user_configuration),
         *build_raft_log_settings(etcd.version, instance_type, user_configuration),
         *build_settings_for_many_clients(etcd.version, user_configuration),
     )

@@ -304,10 +304,12 @@ _USER_INSTALL_PATTERNS = {
 }
 """The patterns that show that ``BaseUserData`` installs etcd itself, as was necessary before EtcdVersion existed."""
 _CORRUPTION_CHECK_PATTERN = re.compile(
-    rb"^(?=.*(?:etcd|DAEMON_ARGS)).*feature.gates|corrupt.?check|hash.?check", re.IGNORECASE | re.MULTILINE
+    rb"^(?=.*(?:etcd|DAEMON_ARGS)).*feature.gates|corrupt.?check|compact.?hash.?check(?!.time)",
+    re.IGNORECASE | re.MULTILINE,
 )
 """The pattern for corruption checks in ``BaseUserData``. Feature gates count only on a line about etcd, because
-Kubernetes and other programs also have them."""
+Kubernetes and other programs also have them. The interval of the hash check does not count, because it turns
+nothing on or off."""
 _FIRST_WITH_FEATURE_GATES: Version = (3, 6, 0)
 
 

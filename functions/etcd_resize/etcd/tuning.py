@@ -25,6 +25,13 @@ snapshot.
 
 etcd 3.5 also releases entries from memory only after a snapshot, whereas later versions do so every 100 entries.
 """
+HASH_CHECK_MINUTES = 12
+"""How often the leader compares the hashes of the members' last compaction. etcd's default is every minute.
+
+etcd keeps these hashes only in memory. A member that has restarted or joined since the compaction can therefore be
+made to read its whole database at each check, and applies no write meanwhile. This interval allows five such reads in
+an hour, and still finds a corrupt member within 15 minutes if the compaction takes up to three.
+"""
 MEMORY_GIB_BY_SIZE = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "large": 8.0}
 """The memory of an instance, by the size in its instance type."""
 _MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
@@ -32,6 +39,7 @@ _MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
 _FIRST_WITH_STABLE_NAMES: Version = (3, 6, 0)
 _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
 _CATCH_UP_ENTRIES_PATTERN = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
+_HASH_CHECK_INTERVAL_PATTERN = re.compile(rb"compact.hash.check.time", re.IGNORECASE)
 
 
 def get_variable_name_for_version(option: str, version: str) -> str:
@@ -67,6 +75,16 @@ def build_raft_log_settings(
         ),
         *(((name, str(entries)),) if not _CATCH_UP_ENTRIES_PATTERN.search(user_config) else ()),
     )
+
+
+def build_hash_check_interval_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
+    """Build the environment variable for the interval of the hash check, unless ``user_config`` sets the interval.
+
+    The interval also applies if the user enables the check. etcd before 3.5.5 has no check, and ignores the variable.
+    """
+    if _HASH_CHECK_INTERVAL_PATTERN.search(user_config):
+        return ()
+    return ((get_variable_name_for_version("COMPACT_HASH_CHECK_TIME", version), f"{HASH_CHECK_MINUTES}m"),)
 
 
 CLIENT_SETTINGS = {"ETCD_BCRYPT_COST": "4", "ETCD_MAX_CONCURRENT_STREAMS": str(2**31 - 1)}

@@ -109,9 +109,9 @@ UNSET_VARIABLES = (
 could start a new cluster, or vote without knowing what it has agreed to. Each member uses its own learner limit
 when it applies the change that adds a learner, so members with different limits would disagree
 (``ValidateConfigurationChange`` in etcd's ``membership/cluster.go``)."""
-_CORRUPTION_CHECK_PATTERN = "feature.gates|corrupt.check|hash.check"
+_CORRUPTION_CHECK_PATTERN = "feature.gates|corrupt.check|hash.check.enabled"
 """These options count as one, because etcd 3.6 does not start with both a feature gate and one of the older
-variables for corruption checks."""
+variables for corruption checks. The interval of the hash check is an option of its own."""
 CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
     ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", action) for action in ("check", "mark")
 )

@@ -13,14 +13,23 @@ from etcd3.exceptions import Etcd3Exception
 from grpc import RpcError
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.etcd.tuning import CATCH_UP_ENTRIES, build_raft_log_settings, build_settings_for_many_clients
+from etcd_resize.etcd.options import build_option_variables, parse_etcd_options
+from etcd_resize.etcd.releases import build_corruption_check_settings
+from etcd_resize.etcd.tuning import (
+    CATCH_UP_ENTRIES,
+    build_hash_check_interval_settings,
+    build_raft_log_settings,
+    build_settings_for_many_clients,
+)
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
+from playground.host.waiting import wait_until
 from tests.support.machines.memory_limit import create_memory_cgroup
 from tests.support.processes.etcd import (
     EtcdProcess,
     build_etcd_environment,
+    read_cluster_view,
     require_etcd,
     wait_for_healthy_cluster,
 )
@@ -46,12 +55,20 @@ QUOTA_BYTES = 3000 * len(LARGE_VALUE)
 class TunedCluster:
     """Members with the settings that the stack gives them. Clients write to the ``leader``."""
 
-    def __init__(self, etcd: Path, folder: Path, addresses: list[str], size: int) -> None:
+    def __init__(
+        self,
+        etcd: Path,
+        folder: Path,
+        addresses: list[str],
+        size: int,
+        extra_settings: tuple[tuple[str, str], ...] = (),
+    ) -> None:
         identities = [Identity("etcd", f"m{number}", addresses[number]) for number in range(size)]
         settings = (
             *build_raft_log_settings(tools.query_etcd_version(etcd), "t4g.small", b""),
             ("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),
             ("GOMEMLIMIT", f"{HEAP_MIB}MiB"),
+            *extra_settings,
         )
         urls = {member.name: member.peer_url for member in identities}
         self.urls = [member.client_url for member in identities]
@@ -150,3 +167,61 @@ def test_each_etcd_reports_progress_within_seconds(addresses: list[str], tmp_pat
         for watch, revision in watches:
             created, progress = next(watch), next(watch)
             assert (created.created, progress.header.revision, [*progress.events]) == (True, revision, [])
+
+
+# Test that each etcd accepts the settings of the hash check, and that the check finds a corrupt member.
+
+
+def build_hash_check_settings(version: str, user_config: bytes = b"") -> tuple[tuple[str, str], ...]:
+    return (
+        *build_corruption_check_settings(version, user_config),
+        *build_hash_check_interval_settings(version, user_config),
+    )
+
+
+@pytest.mark.parametrize(
+    ("version", "configured_version"),
+    [
+        *((version, version) for version in tools.SUPPORTED_ETCD_VERSIONS),
+        *((version, "") for version in ("3.4.23", "3.5.16", tools.DEFAULT_ETCD_VERSION)),
+    ],
+)
+def test_each_etcd_starts_with_the_interval_of_the_hash_check(
+    version: str, configured_version: str, addresses: list[str], tmp_path: Path
+) -> None:
+    member = Identity("etcd", "m", addresses[0])
+    spec = MemberSpec(member, "t", settings=build_hash_check_settings(configured_version))
+    etcd = EtcdProcess(require_etcd(version), tmp_path, build_etcd_environment(spec, {"m": member.peer_url}))
+    try:
+        wait_for_healthy_cluster([member.client_url], 1)
+    finally:
+        etcd.kill()
+    has_interval = '"compact-check-time-interval":"12m0s"' in (tmp_path / "m.log").read_text()
+    assert has_interval == (version != "3.4.23")
+
+
+def test_corrupt_member_is_found_if_the_user_sets_only_the_interval(
+    each_etcd: Path, tmp_path: Path, addresses: list[str]
+) -> None:
+    version, option = tools.query_etcd_version(each_etcd), "compact-hash-check-time=1s"
+    settings = (
+        *build_hash_check_settings(version, option.encode()),
+        *build_option_variables(parse_etcd_options(option), version),
+    )
+    cluster = TunedCluster(each_etcd, tmp_path, addresses, 3, settings)
+    try:
+        follower = next(member for member in cluster.members if member != cluster.leader)
+        database = tmp_path / f"{follower.name}.data/member/snap/db"
+        with create_client(follower.client_url, None, timeout=20) as connection:
+            revision = connection.put("key", "correct value").header.revision
+            wait_until(lambda: b"correct value" in database.read_bytes(), "the follower has stored the value")
+            with database.open("r+b") as file:
+                file.seek(file.read().index(b"correct value"))
+                file.write(b"corrupt")
+            connection.compact(revision)
+        wait_until(lambda: read_cluster_view(cluster.urls).alarms, "etcd raises an alarm")
+        (alarm,) = read_cluster_view(cluster.urls).alarms
+        assert str(alarm).startswith(f"CORRUPT on {follower.name} ")
+    finally:
+        for member in cluster.members:
+            member.kill()

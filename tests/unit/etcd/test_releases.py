@@ -155,7 +155,18 @@ def test_corruption_check_runs_at_compaction_and_not_at_startup(
         b"ETCD_FEATURE_GATES=LeaseCheckpoint=true",
         b"--experimental-initial-corrupt-check",
         b"DAEMON_ARGS=--feature-gates=A=true",
+        b"  --feature-gates=CompactHashCheck=false",
+        b"--compact-hash-check-time=2m --experimental-compact-hash-check-enabled=false",
     ],
 )
 def test_corruption_checks_of_user_win(own: bytes) -> None:
     assert build_corruption_check_settings("3.6.17", own) == ()
+
+
+@pytest.mark.parametrize(
+    "own", [b"ETCD_COMPACT_HASH_CHECK_TIME=2m", b"etcdutl snapshot restore --skip-hash-check backup.db"]
+)
+def test_option_with_a_similar_name_keeps_the_corruption_check_on(own: bytes) -> None:
+    assert build_corruption_check_settings("3.6.17", own) == (
+        ("ETCD_FEATURE_GATES", "CompactHashCheck=true"),
+    )

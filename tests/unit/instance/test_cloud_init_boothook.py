@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize.cloudformation.member_spec import build_member_spec
+from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.instance.cloud_init import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, SETTINGS
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
 
@@ -186,6 +188,42 @@ def test_other_options_are_accepted_as_flags_and_variables(instance: FakeBoothoo
     variables, _ = start_etcd(instance, ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME="4h", ETCD_SNAPSHOT_COUNT="5")
     assert "ETCD_FEATURE_GATES" not in variables
     assert variables["ETCD_SNAPSHOT_COUNT"] == "5"
+
+
+@pytest.mark.parametrize(
+    ("version", "switch", "interval"),
+    [
+        (
+            "3.5.36",
+            {"ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED": "true"},
+            "ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME",
+        ),
+        ("3.6.17", {"ETCD_FEATURE_GATES": "CompactHashCheck=true"}, "ETCD_COMPACT_HASH_CHECK_TIME"),
+    ],
+)
+def test_user_overrides_switch_and_interval_of_hash_check_separately(
+    instance: FakeBoothookInstance, version: str, switch: dict[str, str], interval: str
+) -> None:
+    """Regression: both shared one pattern, so setting the interval turned the check off."""
+
+    def boot_member(instance_id: str, options: str) -> None:
+        settings = parse_stored_settings(SETTINGS | {"EtcdVersion": version, "EtcdOptions": options})
+        instance.boot(build_member_spec(settings, None, SPEC.identity, "etcd", ""), instance_id)
+
+    def read_check_variables(*flags: str, **user_variables: str) -> dict[str, str]:
+        variables, remaining = start_etcd(instance, *flags, **user_variables)
+        assert remaining == list(flags)
+        return {name: value for name, value in variables.items() if "HASH_CHECK" in name or "GATES" in name}
+
+    boot_member("i-2", "")
+    assert read_check_variables() == switch | {interval: "12m"}
+    assert read_check_variables("--experimental-compact-hash-check-time", "2m") == switch
+    for name in ("ETCD_COMPACT_HASH_CHECK_TIME", "ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME"):
+        assert read_check_variables(**{name: "2m"}) == switch | {name: "2m"}
+    for flag in ("--feature-gates=CompactHashCheck=true", "--experimental-compact-hash-check-enabled=false"):
+        assert read_check_variables(flag) == {interval: "12m"}
+    boot_member("i-3", "compact-hash-check-time=2m")
+    assert read_check_variables() == switch | {interval: "2m"}
 
 
 def test_the_repair_of_a_lost_quorum_can_force_a_new_cluster(instance: FakeBoothookInstance) -> None:
