@@ -306,6 +306,10 @@ bench-snapshot-check: tools ## measure which snapshots the daily check can verif
 bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
 	@$(PY) -m bench.prefix_restore $(OPTIONS)
 
+.PHONY: bench-pauses
+bench-pauses: tools ## measure how long etcd's hash checks and compactions hold writes; needs 8 GB of disk; 20 minutes, on an idle machine (root)
+	@$(PY) -m bench.pauses $(OPTIONS)
+
 .PHONY: bench-clients
 bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 35 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going client-libraries
