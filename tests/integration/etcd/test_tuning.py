@@ -221,7 +221,9 @@ def test_corrupt_member_is_found_if_the_user_sets_only_the_interval(
             connection.compact(revision)
         wait_until(lambda: read_cluster_view(cluster.urls).alarms, "etcd raises an alarm")
         (alarm,) = read_cluster_view(cluster.urls).alarms
-        assert str(alarm).startswith(f"CORRUPT on {follower.name} ")
+        assert alarm.kind == "CORRUPT"
+        if not version.startswith("3.5."):  # The alarm of etcd 3.5 names no member.
+            assert alarm.member_label.startswith(f"{follower.name} ")
     finally:
         for member in cluster.members:
             member.kill()
