@@ -74,8 +74,10 @@ class Lifecycle:
         """Check that the stack has reached the goal of a phase. After the creation, start the client."""
         world = self._world
         if phase is Phase.DELETION:
-            world.expect(not world.machines, "the deletion has left an instance")
-            self._check_last_snapshot()
+            if world.machines:
+                world.problems.append("the deletion has left an instance")
+            else:
+                self._check_last_snapshot()
             return
         world.id = self._playground.get_stack_id(world.stack)  # A second attempt creates a new stack.
         world.wait_for_healthy_voters(SIZE_BY_PHASE[phase])
