@@ -274,8 +274,6 @@ def _format_error(error: BaseException) -> str:
             text = MESSAGES_BY_ERROR_CODE.get(details.get("Code", ""), str(details.get("Message") or error))
         case InvalidRequest():
             text = "\n".join(error.problems)
-        case EtcdResizeError():
-            text = error.full_message
         case OSError(filename=str() as file):
             text = f"cannot use {file}: {error.strerror}"
         case UnicodeEncodeError():

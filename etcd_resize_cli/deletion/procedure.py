@@ -10,7 +10,7 @@ from typing import NoReturn
 from rich.console import Console
 
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.errors import DELETE_COMMAND
+from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
 from etcd_resize.model.report import UNAVAILABLE
@@ -219,9 +219,10 @@ class _Deletion:
         ):
             deleted = try_delete()
         if not deleted:
-            raise CommandError(
-                failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
-            )
+            explanation = failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
+            # Only the next run, which finds a failed deletion, examines the data that a failed creation has left.
+            next_step = "" if stack.was_created else f"\nNow {FAILED_DELETION_REMEDY}"
+            raise CommandError(explanation + next_step)
 
     def _may_retain_custom_resources(self) -> bool:
         """Return whether the next attempt may skip the custom resources whose functions are gone.

@@ -13,6 +13,7 @@ from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
+from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials, image_parameter, networks
@@ -225,7 +226,8 @@ class StackChanger:
         watcher = StackWatcher(self.account, stack, self.console)
         self.account.client("cloudformation").delete_stack(StackName=stack.id)
         if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:
-            raise CommandError(explain_last_failure(self.account, stack.id))
+            explanation = explain_last_failure(self.account, stack.id, StackStatus.DELETE_FAILED)
+            raise CommandError(f"{explanation}\nBefore you deploy again, {FAILED_DELETION_REMEDY}")
 
     def _merge_failed_stack_parameters(
         self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]

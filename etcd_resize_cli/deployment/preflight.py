@@ -87,7 +87,7 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
     try:
         check_new_stack_settings(name, requested)
     except (InvalidRequest, Refused) as error:
-        return [f"Warning: {error.full_message}"]
+        return [f"Warning: {error}"]
     if not values.has_size:
         return []
     headroom = partial(_check_vcpu_headroom, command_line=None)

@@ -45,4 +45,4 @@ def open_gate(
         with gate:
             yield gate
     except (LockHeld, Retryable) as error:
-        raise CommandError(error.full_message) from error
+        raise CommandError(str(error)) from error

@@ -106,7 +106,7 @@ def describe_bug(bug: Exception) -> str:
 class EtcdResizeError(Exception):
     """The base class of all errors in this package.
 
-    ``str(error)`` is the error's ``problem`` on one line. Only the response to CloudFormation shortens it.
+    ``str(error)`` is the error's whole ``problem``. Only the response to CloudFormation shortens it.
 
     Lambda passes only an error's class name and message to the caller, so ``kind`` and ``command`` are also class
     attributes.
@@ -118,7 +118,7 @@ class EtcdResizeError(Exception):
     def __init__(self, text: str, remedy: str = "") -> None:
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
         self.full_message = str(self.problem)
-        super().__init__(" ".join(str(self.problem).split()))
+        super().__init__(str(self.problem))
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling without calling the constructor.

@@ -36,7 +36,7 @@ def main(folder: str = releases.RELEASE_URL_TEMPLATE) -> int:
         try:
             problems = describe_checksum_mismatches(version, table, fetch_checksums(version, folder))
         except Refused as error:
-            problems = [f"{version}: not compared: {error.full_message}"]
+            problems = [f"{version}: not compared: {error}"]
         status = 1 if problems else status
         print("\n".join(problems) or f"{version}: correct for {' and '.join(table)}")
     return status

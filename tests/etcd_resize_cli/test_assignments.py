@@ -171,7 +171,7 @@ def test_pattern_of_a_list_applies_to_each_item() -> None:
 def test_refusal_of_a_prefix_names_the_character(prefix: str, cause: str) -> None:
     with pytest.raises(Refused, match=re.escape(cause)) as refusal:
         users.plan_add_user("orders", prefix, "password", [], [], [])
-    assert refusal.value.full_message.endswith("like /service/orders/")
+    assert str(refusal.value).endswith("like /service/orders/")
 
 
 @pytest.mark.parametrize("prefix", ["/bob's/", "/a*/", "{a}/", "orders/"])

@@ -61,6 +61,6 @@ def list_member_stack_resources(
     try:
         retry(collect_resources)
     except Refused as reason:
-        logger.warning("%s", reason.full_message)
+        logger.warning("%s", reason)
         return {number: {LEGACY_RECORD_GROUPS[marker]} for number, marker in enumerate(legacy_markers, 1)}
     return by_number

@@ -178,7 +178,7 @@ class RestoreSources:
                         source.uri, LOGIN_MISMATCH_REMEDY
                     )
             except Refused as reason:
-                sources[index] = replace(source, problem=reason.full_message)
+                sources[index] = replace(source, problem=str(reason))
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
             raise Refused(
                 f"no member has its data any more, and {unusable[0].problem}",
@@ -234,4 +234,4 @@ def describe_snapshot_as_source(services: Services, uri: str) -> RecoverySource:
             parse_snapshot_time(uri),
         )
     except Refused as reason:
-        return RecoverySource("", uri, complete_until=parse_snapshot_time(uri), problem=reason.full_message)
+        return RecoverySource("", uri, complete_until=parse_snapshot_time(uri), problem=str(reason))

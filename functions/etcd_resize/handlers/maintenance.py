@@ -44,7 +44,7 @@ def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[s
             upload = from_dict(operations.UploadMemberLogs, event)
             return upload.serialize_response(member_logs.upload_requested_logs(stack, upload))
         except Refused as reason:  # A raised error would fire an alarm.
-            return {"Refused": reason.full_message}
+            return {"Refused": str(reason)}
     if not isinstance(action, str) or action not in ROUTES:
         names = ", ".join((*ROUTES, operations.UploadMemberLogs.wire_name))
         raise InvalidRequest(f'the event must be {{"action": …}} with one of {names}')

@@ -120,7 +120,7 @@ def handler(event: object, context: Any) -> None:
         result = HANDLERS[request["ResourceType"]](request)
     except EtcdResizeError as reason:
         problem, may_fail = str(reason), may_fail or isinstance(reason, _ZoneDeletionBlocked)
-        logger.warning("%s", reason.full_message)
+        logger.warning("%s", reason)
     except Exception as bug:
         problem = f"the function has a bug ({describe_bug(bug)}): {REPORT_BUG_REMEDY}"
         logger.exception("a defect of this function")
@@ -174,7 +174,7 @@ def _may_have_members(stack: str, provider: str) -> bool:
     try:
         return not _is_new_stack(stack)
     except Refused as reason:
-        logger.warning("cannot check whether the stack is new: %s", reason.full_message)
+        logger.warning("cannot check whether the stack is new: %s", reason)
         return True
 
 
@@ -213,7 +213,7 @@ def _add_stack_tags_to_endpoint_step(step: EndpointStep | None, stack: str) -> E
     try:
         return replace(step, tags={**Stacks().describe(stack).tags, **step.tags})
     except Refused as reason:  # A custom permissions boundary may forbid the call.
-        logger.warning("the endpoint does not get the tags of the stack: %s", reason.full_message)
+        logger.warning("the endpoint does not get the tags of the stack: %s", reason)
         return step
 
 
@@ -279,7 +279,7 @@ def _check_domain_available(zone: str, domain: str, provider: str) -> None:
         members = retry_while_refused(lambda: HostedZone(zone).list_member_names_by_address(domain))
         providers = retry_while_refused(lambda: interfaces.find_provider_function_arns(members))
     except Refused as reason:  # The service role of an earlier release forbids the call.
-        logger.warning("cannot check whether another cluster uses the domain: %s", reason.full_message)
+        logger.warning("cannot check whether another cluster uses the domain: %s", reason)
         return
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
@@ -317,7 +317,7 @@ def _check_new_subnets_reach_s3(request: Event) -> None:
         if any(map(is_recovery_pending, _read_states())):
             return
     except Refused as reason:  # The service role of an earlier release forbids the lookup of the routes.
-        logger.warning("cannot check whether the new subnets reach S3: %s", reason.full_message)
+        logger.warning("cannot check whether the new subnets reach S3: %s", reason)
         return
     raise Refused.from_problem(problem)
 
@@ -407,7 +407,7 @@ def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
     try:
         retry_while_refused(HostedZone(zone).check_empty)
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.
-        logger.warning("the hosted zone %s may still have DNS records: %s", zone, reason.full_message)
+        logger.warning("the hosted zone %s may still have DNS records: %s", zone, reason)
         _delete_leftover_records(zone, has_records=isinstance(reason, ZoneNotEmpty))
     return ResourceResponse(zone)
 
@@ -434,7 +434,7 @@ def _limit_negative_ttl(zone_id: str) -> None:
     try:
         call_with_retries(limit, (Refused,), NEGATIVE_TTL_TIMEOUT_SECONDS, PAUSE_SECONDS)
     except Refused as reason:
-        logger.warning("resolvers may cache a missing name for 15 minutes: %s", reason.full_message)
+        logger.warning("resolvers may cache a missing name for 15 minutes: %s", reason)
 
 
 def handle_public_address_resource(request: Event) -> ResourceResponse:

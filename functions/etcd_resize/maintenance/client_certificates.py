@@ -84,7 +84,7 @@ def handle_client_certificate_request(
         logger.info("client %s %r of %s", route.operation.wire_name, request.name, stack.prefix)
         return to_dict(route.handler(_Context(stack, authority, budget), from_dict(route.operation, event)))
     except EtcdResizeError as reason:
-        return {"Refused": reason.full_message}
+        return {"Refused": str(reason)}
 
 
 def _list_certificates(stack: Stack, authority: CertificateAuthority) -> operations.CertificateListing:

@@ -30,7 +30,7 @@ def retry_failed_publication(stack: Stack, state: State, view: ClusterView | Non
         if store.read_publication(stack.prefix).problem and _publish_voters(stack, state, view):
             store.write_publication(stack.prefix, PublicationRecord())
     except Refused as reason:
-        logger.warning("cannot publish the voters' addresses: %s", reason.full_message)
+        logger.warning("cannot publish the voters' addresses: %s", reason)
 
 
 def _publish_voters(stack: Stack, state: State, view: ClusterView) -> bool:

@@ -58,7 +58,7 @@ def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -
         key, url = _presign_log_upload(stack, log_keys.REQUESTED_LOG_FOLDER, member)
         stack.services.proxy.upload_log(member.identity, url, hours, _read_function_credentials(stack))
     except EtcdResizeError as error:
-        reason = error.full_message
+        reason = str(error)
         if isinstance(error, Retryable) and not isinstance(error, Unreached) and not error.problem.remedy:
             reason += (
                 ". If S3 has denied the upload, run etcd-resize role if the stack uses that role, and allow"

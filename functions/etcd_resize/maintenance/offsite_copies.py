@@ -102,5 +102,5 @@ def copy_snapshot(stack: Stack, snapshot: str) -> None:
         problem = ""
     except (Refused, Retryable) as error:
         logger.warning("%s", error)
-        problem = error.full_message
+        problem = str(error)
     services.state_store.record_offsite_copy_attempt(stack.prefix, bucket_name, started_at, problem)

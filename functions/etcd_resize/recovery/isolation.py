@@ -41,7 +41,7 @@ def handle_isolation_request(services: Services, event: Mapping[str, Any], budge
     try:
         return _isolate_members(services, from_dict(IsolationRequest, event), budget)
     except EtcdResizeError as error:
-        return {"Refused": error.full_message}
+        return {"Refused": str(error)}
 
 
 def _isolate_members(services: Services, request: IsolationRequest, budget: float) -> dict[str, str]:

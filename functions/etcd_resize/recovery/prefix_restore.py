@@ -101,7 +101,7 @@ def handle_prefix_restore_request(
         if request.action == "write" and request.plan and request.plan.next_key is None:
             return request.serialize_response(restore.write(request.plan, request.progress))
     except EtcdResizeError as reason:
-        return {"Refused": reason.full_message}
+        return {"Refused": str(reason)}
     return {"Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"}
 
 
@@ -168,7 +168,7 @@ class PrefixRestore:
             return {"Plan": plan}
         logger.info("the plan writes %d keys", plan.write_count)
         obstacle = self._find_write_obstacle(self._read_view_of_planned_cluster(plan), plan.batches)
-        return {"Plan": plan, "Obstacle": obstacle.full_message if obstacle else ""}
+        return {"Plan": plan, "Obstacle": str(obstacle) if obstacle else ""}
 
     def _compare_next_keys(
         self, plan: PrefixRestorePlan, index: SnapshotIndex, start: bytes

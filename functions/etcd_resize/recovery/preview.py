@@ -131,7 +131,7 @@ class RecoveryPreviewer:
                     best, complete_until=max(best.complete_until, lease_summary.last_report_time)
                 )
             except Refused as reason:
-                sources[0] = replace(best, problem=reason.full_message)
+                sources[0] = replace(best, problem=str(reason))
         return RecoveryPreview(
             lease_summary,
             legacy_members=survivors.legacy_member_names,

@@ -89,10 +89,10 @@ def _preview_or_run_recovery(services: Services, event: Mapping[str, Any], budge
             return RecoveryPreviewer(stack, request, preparation).build_reply(state)
         return _RecoveryProcedure(stack, request, preparation, deadline).run(state)
     except (GaveUp, Unfinished) as reason:
-        logger.warning("%s", text := reason.full_message)
+        logger.warning("%s", text := str(reason))
         return {"Unfinished": text} if isinstance(reason, Unfinished) else {"Refused": text}
     except EtcdResizeError as reason:
-        return {"Refused": reason.full_message}
+        return {"Refused": str(reason)}
 
 
 def _check_no_other_recovery_runs(state: State, request: RecoveryRequest, now: float) -> None:
@@ -149,7 +149,7 @@ class _RecoveryProcedure:
         except (Refused, Retryable) as reason:
             error = reason.with_context("the cluster is unchanged") if self._undo_or_release() else reason
             if self._failed_source:
-                return {"Refused": error.full_message, "FailedSource": self._failed_source}
+                return {"Refused": str(error), "FailedSource": self._failed_source}
             if error is reason:
                 raise
             raise error from reason

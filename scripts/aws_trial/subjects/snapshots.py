@@ -107,7 +107,7 @@ def _probe_cross_region_snapshot_copy(trial: TrialContext, snapshot: str) -> str
         CopyBucket(name).write_object(COPY_OBJECT_KEY, b"{}")
         return get_bucket_region(trial.account.client("s3"), name)
     except EtcdResizeError as error:
-        return error.full_message
+        return str(error)
 
 
 def check_restore_returns_to_snapshot(facts: TrialObservations) -> CheckResult | None:

@@ -75,7 +75,7 @@ def test_response_without_linux_archives_is_refused_with_reason(
         github["3.7.5"] = text
     with pytest.raises(Unpublished) as refused:
         fetch_checksums("3.7.5")
-    assert reason in refused.value.full_message
+    assert reason in str(refused.value)
 
 
 def test_only_newer_patch_releases_of_the_same_minor_version_are_looked_for(github: FakeGitHub) -> None:

@@ -56,7 +56,7 @@ def add_user(name: str, prefix: str, existing: list[UserAccount]) -> list[str]:
 def test_a_user_or_prefix_that_is_taken_or_too_wide_is_refused(name: str, prefix: str, reason: str) -> None:
     with pytest.raises(Refused) as refused:
         add_user(name, prefix, EXISTING_USERS[:1])
-    assert reason in refused.value.full_message
+    assert reason in str(refused.value)
 
 
 def test_users_that_can_read_new_prefix_are_reported() -> None:

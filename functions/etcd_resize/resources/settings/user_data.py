@@ -105,7 +105,7 @@ def check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version:
         )
         if new_problems := [text for text in error.problems if text not in earlier_problems]:
             raise InvalidRequest(*new_problems) from error
-        logger.warning("%s", error.full_message)
+        logger.warning("%s", error)
         userdata.render(settings.dialect, replace(spec, already_validated=True), settings.base_user_data)
 
 
