@@ -7,7 +7,7 @@ from itertools import takewhile
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
@@ -96,7 +96,7 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
 
 def format_failures(failures: list[StackFailure], status: str = "") -> str:
     """Format each failure with its time, stack and resource, and add a remedy that works in the stack's ``status``."""
-    is_partly_deleted = status in {StackStatus.DELETE_FAILED, StackStatus.ROLLBACK_FAILED}
+    is_partly_deleted = StackStatus(status).way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
     lines = []
     for failure in failures:

@@ -65,8 +65,8 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("HostedZoneNotEmpty", "non-required resource record sets"),
         "The stack's hosted zone still has DNS records. If another stack has set `HostedZoneId` to this zone,"
-        " delete that stack first. Otherwise, delete all records except `NS` and `SOA` in the Route 53 console."
-        " Then delete the stack again.",
+        " delete that stack first. Remaining members need their records, so finish a failed deletion with"
+        " `etcd-resize delete`. Delete any other records, except `NS` and `SOA`, in the Route 53 console.",
     ),
     Advice(
         ("role/etcd-resize…is invalid or cannot be assumed",),

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud import config_folder, denials
 from etcd_resize_cli.deployment import change_sets
@@ -143,6 +144,24 @@ def test_command_that_has_just_failed_is_not_advised(
     fail_update(monkeypatch, "replace")
     assert main(["replace", "etcd-3"]) == 1
     assert capsys.readouterr().err == "the cause\n\netcd-3 is not a member of the cluster\n"
+
+
+@pytest.mark.parametrize(
+    ("status", "command"),
+    [("ROLLBACK_COMPLETE", "deploy"), ("ROLLBACK_FAILED", "delete"), ("DELETE_FAILED", "delete")],
+)
+def test_why_advises_the_second_attempt_of_a_creation_or_a_deletion(
+    observe: Mock,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    status: str,
+    command: str,
+) -> None:
+    observe.return_value = replace(parse_situation({}), status=StackStatus(status))
+    fail_update(monkeypatch, command)
+    assert main([command]) == 1
+    main(["why"])
+    assert capsys.readouterr().out.endswith(f"Next: etcd-resize {command}\n")
 
 
 def test_bad_input_starts_no_diagnosis(observe: Mock) -> None:
