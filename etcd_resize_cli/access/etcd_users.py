@@ -20,7 +20,8 @@ from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.stacks import Stack, send_request
+from etcd_resize_cli.cloud.invocations import send_request
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name

@@ -15,13 +15,8 @@ from etcd_resize.model.operation import ResponseT
 from etcd_resize.planning.adoption import find_obstacles, find_risks
 from etcd_resize_cli.adoption.preview import describe_adoption, describe_lasting_effects, describe_traffic
 from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_health_report,
-    get_cluster_stack,
-    require_updatable,
-    send_request,
-)
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.summary import format_outdated_members_notice
 from etcd_resize_cli.errors import CommandError

@@ -1,10 +1,9 @@
-"""Look up a cluster's CloudFormation stack, check its status, and invoke its Lambda functions."""
+"""Look up a cluster's CloudFormation stack for a command, and refuse one that the command cannot work on."""
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -12,21 +11,14 @@ from itertools import takewhile
 from typing import Any
 
 import yaml
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import ClientError
 
-from etcd_resize import errors
-from etcd_resize.aws import is_outage_error, paginate, parse_stack_parameters
+from etcd_resize.aws import paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
-from etcd_resize.model.maintenance_operations import ReadHealthReport
-from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, STALE_STATUS_SECONDS, parse_stack_name
-from etcd_resize.model.report import (
-    HealthReport,
-)
+from etcd_resize.model.records import STALE_STATUS_SECONDS, parse_stack_name
 from etcd_resize.model.stack_status import Allows, StackStatus, WayOut
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
 from etcd_resize_cli.cloud.ways_out import REFUSALS, describe_disabled_rollback
 from etcd_resize_cli.errors import CommandError, UpdateError
@@ -37,8 +29,6 @@ CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
 """The resource type that identifies a stack as an etcd cluster."""
 STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
 """The settings of a stack other than its parameters. An update preserves them."""
-READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
-"""The pauses before the retries of an invocation that only reads."""
 DESCRIPTION_RETRY_SECONDS = 1.0
 CONFIRMATION_PURPOSE = "confirm the stack's status"
 RECENT_EVENT_SECONDS = 300.0
@@ -328,93 +318,3 @@ def fetch_processed_template(account: Account, stack: str) -> dict[str, Any]:
     response = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
     body = response["TemplateBody"]  # boto3 has parsed it if it is JSON
     return dict(yaml.load(body, TemplateLoader) if isinstance(body, str) else body)  # noqa: S506 - a SafeLoader
-
-
-def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:
-    """Invoke one of the stack's Lambda functions and return its response as JSON. Prefer ``send_request``.
-
-    ``name`` is the short name that ``etcd-resize logs`` uses. Raise CommandError if the function fails or does not
-    exist.
-    """
-    client, function = account.client("lambda"), f"{stack.name}-etcd-{name}"
-    try:
-        response = client.invoke(FunctionName=function, Payload=json.dumps(event))
-    except client.exceptions.ResourceNotFoundException as missing:
-        if stack.status.way_out == WayOut.FINISH_DELETION:
-            text = f"the failed deletion has removed the function {function}: {errors.FAILED_DELETION_REMEDY}"
-            raise CommandError(text, "stack", errors.DELETE_COMMAND) from missing
-        raise CommandError(
-            f"there is no function {function}: if the first deploy has failed, or if the stack runs an"
-            " earlier release, run etcd-resize deploy",
-            "stack",
-            "etcd-resize deploy",
-        ) from missing
-    payload = json.loads(response["Payload"].read())
-    if "FunctionError" in response:
-        text = payload.get("errorMessage", payload)
-        error = getattr(errors, payload.get("errorType", ""), None)
-        if isinstance(error, type) and issubclass(error, errors.EtcdResizeError):
-            raise CommandError(text, error.kind, error.command)
-        if payload.get("errorType") == "Unbuilt":
-            raise CommandError(f"{function} failed: {text}", "unbuilt")
-        raise CommandError(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
-    return dict(payload)
-
-
-def retry_read(read: Callable[[], ResponseT]) -> ResponseT:
-    """Return the result of an invocation that changes nothing, and retry it after a timeout or a server error.
-
-    The Lambda client itself retries only a throttled invocation, because after any other error the function may have
-    run.
-    """
-    for delay in READ_RETRY_DELAYS_SECONDS:
-        try:
-            return read()
-        except (BotoCoreError, ClientError) as error:
-            if not is_outage_error(error):
-                raise
-        time.sleep(delay)
-    return read()
-
-
-def send_request(account: Account, stack: Stack, request: FunctionOperation[ResponseT]) -> ResponseT:
-    """Send a request to the stack's Lambda function that handles it, and return the response.
-
-    Raise CommandError if the function fails, refuses, is too old for the request, or returns something unexpected.
-    """
-    invoke = partial(invoke_function, account, stack, request.function, request.build_event())
-    try:
-        response = retry_read(invoke) if request.is_read_only else invoke()
-    except CommandError as error:
-        if error.kind == "invalid" and request.may_need_upgrade:
-            raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
-        raise
-    for key in request.refusal_keys:
-        if key in response:
-            raise CommandError(response[key])
-    try:
-        return request.deserialize_response(response)
-    except errors.MalformedRecord as error:
-        raise CommandError(error.full_message) from error
-
-
-def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> HealthReport:
-    """Invoke the health function and return its report.
-
-    The function changes nothing, unless the stack runs release 0.4 or older. With ``test_write``, it also writes
-    its own key through each member to measure ``write_seconds``.
-    """
-    send = partial(send_request, account, stack, ReadHealthReport(test_write))
-    is_read_only = not test_write and AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters
-    document = retry_read(send) if is_read_only else send()
-    try:
-        return parse_report(document)
-    except errors.MalformedRecord as error:
-        raise CommandError(error.full_message) from error
-
-
-def fetch_report_or_empty(fetch_report: Callable[[], HealthReport]) -> HealthReport:
-    """Return the health report, or an empty one if there is none, because a warning must not block its command."""
-    with denials.skip_on_error("get the health report", CommandError):
-        return fetch_report()
-    return HealthReport()

@@ -31,8 +31,9 @@ from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
 from etcd_resize_cli.cloud import denials, resource_inventory, snapshots
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, fetch_processed_template, send_request
+from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from etcd_resize_cli.deletion.saved_data import describe_contents, read_catalog
 from etcd_resize_cli.diagnosis import members, v2_keys

@@ -19,7 +19,8 @@ from etcd_resize.model.log_keys import StoredLog
 from etcd_resize.model.maintenance_operations import LogUploads, UploadMemberLogs
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, send_request
+from etcd_resize_cli.cloud.invocations import send_request
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.streams import escape_output

@@ -26,10 +26,11 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize_cli.cloud import denials, dns_records, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report
 from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members, outdated_role
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.checks import ownership

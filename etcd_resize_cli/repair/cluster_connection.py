@@ -21,13 +21,8 @@ from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_processed_template,
-    get_stack,
-    invoke_function,
-    retry_read,
-)
+from etcd_resize_cli.cloud.invocations import invoke_function, retry_read
+from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, get_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state_bucket import FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
 from etcd_resize_cli.templates import TemplateEvaluator

@@ -23,9 +23,10 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.safety import choose_successor
 from etcd_resize_cli.cloud import denials, image_parameter, instance_power, monitoring
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, send_request
+from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.actions import REPAIR
 from etcd_resize_cli.diagnosis.checks.database import check_database_space
 from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members

@@ -24,15 +24,10 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize_cli.cloud import denials, resource_inventory, stored_state
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_health_report,
-    get_cluster_stack,
-    require_updatable,
-    send_request,
-)
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger

@@ -26,13 +26,8 @@ from etcd_resize.planning.recovery.prefix_restore import format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    describe_missing_stack,
-    find_stack,
-    require_cluster_stack,
-    send_request,
-)
+from etcd_resize_cli.cloud.invocations import send_request
+from etcd_resize_cli.cloud.stacks import Stack, describe_missing_stack, find_stack, require_cluster_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair import prefix_restore_texts as texts

@@ -43,7 +43,7 @@ from etcd_resize.planning.recovery.sources import (
     indicates_damaged_data,
     may_indicate_damaged_data,
 )
-from etcd_resize_cli.cloud.stacks import fetch_report_or_empty
+from etcd_resize_cli.cloud.invocations import fetch_report_or_empty
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted

@@ -13,7 +13,8 @@ from functools import partial
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.records import get_member_record_key
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, send_request
+from etcd_resize_cli.cloud.invocations import send_request
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.repair.ca_trust import CaTrust
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.object_versions import ObjectHistory

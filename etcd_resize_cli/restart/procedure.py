@@ -22,8 +22,9 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, get_stack, send_request
+from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted

@@ -8,12 +8,8 @@ import sys
 from etcd_resize.model.maintenance_operations import CompactAndDefragment, DefragmentAll
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_health_report,
-    get_cluster_stack,
-    send_request,
-)
+from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.diagnosis.next_step import fetch_advice

@@ -8,13 +8,9 @@ from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    fetch_health_report,
-    get_cluster_stack,
-    require_updatable,
-)
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import (
     observation,

@@ -8,12 +8,8 @@ import sys
 from etcd_resize.model.maintenance_operations import CheckSnapshot, TakeSnapshot
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
-    fetch_health_report,
-    fetch_report_or_empty,
-    get_cluster_stack,
-    send_request,
-)
+from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty, send_request
+from etcd_resize_cli.cloud.stacks import get_cluster_stack
 from etcd_resize_cli.diagnosis import v2_keys
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.output import print_function_response

@@ -11,7 +11,8 @@ from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials, roles, uploads
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
+from etcd_resize_cli.cloud.invocations import fetch_health_report
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template, risks, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger

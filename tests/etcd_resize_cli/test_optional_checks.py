@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError, ReadTimeoutError
 
 from etcd_resize.model.maintenance_operations import ListUsers, TakeSnapshot
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize_cli.cloud import denials, stacks
+from etcd_resize_cli.cloud import denials, invocations
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.console import create_console
@@ -43,7 +43,7 @@ REQUIRED_BY_STATUS = {"describe_stacks", "get_template_summary"}
 
 @pytest.fixture(autouse=True)
 def _without_delays_and_earlier_failures(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stacks, "READ_RETRY_DELAYS_SECONDS", (0, 0))
+    monkeypatch.setattr(invocations, "READ_RETRY_DELAYS_SECONDS", (0, 0))
     monkeypatch.setattr("tests.support.fakes.account.LATENCY_SECONDS", 0)
     denials.reset()
 
@@ -83,7 +83,7 @@ def fail_health_function(monkeypatch: pytest.MonkeyPatch, error: Exception) -> N
             raise error
         return {"Snapshot": "s3://bucket/snapshot"}
 
-    monkeypatch.setattr(stacks, "invoke_function", invoke)
+    monkeypatch.setattr(invocations, "invoke_function", invoke)
     for module in (snapshot, defragment):
         monkeypatch.setattr(module, "get_cluster_stack", lambda *_: STACK)
 
@@ -147,18 +147,18 @@ def test_checks_that_protect_data_still_refuse(monkeypatch: pytest.MonkeyPatch, 
 @pytest.mark.parametrize(
     ("send", "attempts"),
     [
-        (lambda: stacks.fetch_health_report(Mock(), STACK), 3),
-        (lambda: stacks.send_request(Mock(), STACK, ListUsers()), 3),
-        (lambda: stacks.fetch_health_report(Mock(), STACK, test_write=True), 1),
-        (lambda: stacks.fetch_health_report(Mock(), Stack("of-release-0-4", "id", "", {}, {})), 1),
-        (lambda: stacks.send_request(Mock(), STACK, TakeSnapshot()), 1),
+        (lambda: invocations.fetch_health_report(Mock(), STACK), 3),
+        (lambda: invocations.send_request(Mock(), STACK, ListUsers()), 3),
+        (lambda: invocations.fetch_health_report(Mock(), STACK, test_write=True), 1),
+        (lambda: invocations.fetch_health_report(Mock(), Stack("of-release-0-4", "id", "", {}, {})), 1),
+        (lambda: invocations.send_request(Mock(), STACK, TakeSnapshot()), 1),
     ],
     ids=["health", "users", "health-with-write", "health-of-0.4", "snapshot"],
 )
 def test_only_an_invocation_that_changes_nothing_is_retried(
     monkeypatch: pytest.MonkeyPatch, send: Callable[[], object], attempts: int, error: Exception
 ) -> None:
-    monkeypatch.setattr(stacks, "invoke_function", invoke := Mock(side_effect=error))
+    monkeypatch.setattr(invocations, "invoke_function", invoke := Mock(side_effect=error))
     with suppress(type(error)):
         send()
     assert invoke.call_count == attempts

@@ -41,7 +41,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     for name in ("client", "connect", "user"):
         monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
     return requests
 
 
@@ -108,7 +108,7 @@ def test_each_restart_is_printed_if_the_user_may_follow_the_stack(
     invoke = Mock(side_effect=[{"Revoked": 1, "Unfinished": []}, {"Restarted": ["etcd-2"]}])
     monkeypatch.setattr(stack_watcher, "iter_stack_events", list_events)
     monkeypatch.setattr("etcd_resize_cli.cloud.function_logs.fetch_log_events", Mock(return_value=log))
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
     application = client_certificates.Application(Mock(), STACK, "orders")
     client_certificates.revoke_certificates(application, only_old=False, disconnect=True)
     printed = capsys.readouterr()

@@ -53,7 +53,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
             raise CommandError("the user taken exists")
         return {"Authentication": "disabled", "Others": ""}
 
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
     return requests
 
 
@@ -115,7 +115,7 @@ def test_missing_administrator_causes_a_warning_but_no_failure(
     listing = {"Authentication": "enabled", "Users": users, "Unowned": []}
     certificates = [SimpleNamespace(name=name, kubernetes=name == "k8s") for name in ("k8s", "admin")]
     monkeypatch.setattr(
-        "etcd_resize_cli.cloud.stacks.invoke_function",
+        "etcd_resize_cli.cloud.invocations.invoke_function",
         lambda *arguments, **_: {} if arguments[3].get("user") else listing,
     )
     monkeypatch.setattr(Application, "list_certificates", lambda _: certificates)

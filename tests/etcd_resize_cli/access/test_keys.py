@@ -60,7 +60,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
         "is_current_or_former_ca",
         lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
     )
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
     return cluster
 
 

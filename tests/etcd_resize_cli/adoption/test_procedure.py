@@ -63,7 +63,9 @@ class JoinedStack(FakeStack):
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> JoinedStack:
     world = JoinedStack()
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", lambda *call: world.invoke(call[-1]))
+    monkeypatch.setattr(
+        "etcd_resize_cli.cloud.invocations.invoke_function", lambda *call: world.invoke(call[-1])
+    )
     monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(procedure, "find_instances", lambda *_: [])
     monkeypatch.setattr(procedure, "fetch_health_report", lambda *_: world.build_report())

@@ -67,7 +67,7 @@ def test_subcommand_warns_once_on_stderr_if_it_prints_addresses(
         f"etcd_resize_cli.subcommands.{command.split(maxsplit=1)[0]}.get_cluster_stack", lambda *_: stack
     )
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", lambda *_: response)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", lambda *_: response)
     assert main(command.split()) == 0
     printed = capsys.readouterr()
     assert printed.err.count(CHANGING_ADDRESSES_WARNING) == warnings

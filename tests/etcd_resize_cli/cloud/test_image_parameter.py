@@ -93,7 +93,7 @@ def test_repair_waits_for_the_replacement_that_the_parameter_has_held_up(
 ) -> None:
     account, stack = make_stack()
     stack, watcher = replace(stack, parameters={"HealAfterMinutes": minutes}), Mock()
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", Mock(return_value={}))
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", Mock(return_value={}))
     monkeypatch.setattr(cluster_repair, "StackWatcher", lambda *_: watcher)
     monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: replace(stack, status=status))
     cluster_repair.trigger_dead_member_replacement_and_wait(account, stack, Console())

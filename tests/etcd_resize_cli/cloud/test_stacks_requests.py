@@ -20,7 +20,7 @@ from etcd_resize.model.operation import FunctionOperation
 from etcd_resize.model.prefix_restore import PrefixRestoreRequest
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
-from etcd_resize_cli.cloud.stacks import send_request
+from etcd_resize_cli.cloud.invocations import send_request
 from etcd_resize_cli.errors import CommandError
 from tests.support.fakes.described_stack import STACK
 

@@ -61,7 +61,7 @@ def cloud(monkeypatch: pytest.MonkeyPatch) -> FakeCloud:
     monkeypatch.setattr(Account, "client", lambda *_: fake)
     monkeypatch.setattr(command_history, "record_command_run", lambda *_: None)
     monkeypatch.setattr(logs_command, "get_cluster_stack", lambda *_: fake.stack)
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", fake.invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", fake.invoke)
     monkeypatch.setattr(member_logs, "paginate", fake.list_objects)
     return fake
 

@@ -20,7 +20,7 @@ from etcd_resize.model.prefix_restore import (
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud import invocations
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -69,7 +69,7 @@ def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
         get_object=lambda **where: {"Body": io.BytesIO(where["Key"].encode())}, copy=lambda *_: None
     )
     monkeypatch.setattr(Account, "client", lambda *_: s3)
-    monkeypatch.setattr(stacks, "invoke_function", scripted.invoke)
+    monkeypatch.setattr(invocations, "invoke_function", scripted.invoke)
     monkeypatch.setattr(prefix_restore, "find_stack", lambda _, name: STACK if name == "etcd" else None)
     monkeypatch.setattr(prefix_restore, "require_cluster_stack", lambda *_: None)
     monkeypatch.setattr(

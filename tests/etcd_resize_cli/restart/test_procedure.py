@@ -100,7 +100,7 @@ class FakeRestartableCluster:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeRestartableCluster:
     fake = FakeRestartableCluster()
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", fake.send_list)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", fake.send_list)
     monkeypatch.setattr(procedure, "get_stack", lambda *_: Mock(status=fake.later_status))
     monkeypatch.setattr(procedure.members, "list_instances", fake.list_instances)
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)

@@ -31,7 +31,7 @@ def test_compaction_needs_its_option_and_a_confirmation(
     invoke = Mock(return_value={})
     monkeypatch.setattr(defragment, "get_cluster_stack", Mock())
     monkeypatch.setattr(defragment, "fetch_health_report", lambda *_: HealthReport())
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
     monkeypatch.setattr("sys.stdin", io.StringIO(answer))
     with suppress(CommandError):
         defragment.run(Mock(), "etcd", build_parser().parse_args(["defragment", *options.split()]))

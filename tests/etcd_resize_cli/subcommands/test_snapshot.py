@@ -30,7 +30,7 @@ def test_warning_about_v2_keys_goes_to_standard_error(
     warns: bool,
 ) -> None:
     monkeypatch.setattr(snapshot, "get_cluster_stack", Mock())
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.invoke_function", lambda *_: {"Snapshot": URI})
+    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", lambda *_: {"Snapshot": URI})
     monkeypatch.setattr(snapshot, "fetch_health_report", Mock(side_effect=[report]))
     assert snapshot.run(Mock(), "etcd", build_parser().parse_args(["snapshot"])) == 0
     output = capsys.readouterr()

@@ -22,7 +22,7 @@ from etcd_resize.maintenance.report.warnings import compute_max_snapshot_age
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
 from etcd_resize.model.specs import AGENT_VERSION
-from etcd_resize_cli.cloud import monitoring, resource_inventory, stacks
+from etcd_resize_cli.cloud import invocations, monitoring, resource_inventory, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import costs
@@ -511,7 +511,7 @@ def test_status_command_changes_nothing(
     stack = Stack("etcd", "", "UPDATE_COMPLETE", {}, {"ClientEndpoints": ""})
     monkeypatch.setattr(stacks, "get_stack", lambda *_: stack)
     monkeypatch.setattr(stacks, "require_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(stacks, "invoke_function", lambda *call: health.handler(call[-1], context))
+    monkeypatch.setattr(invocations, "invoke_function", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
     for name in ("list_firing_alarms", "list_disabled_schedules"):
         monkeypatch.setattr(monitoring, name, lambda *_, **__: [])

@@ -41,8 +41,9 @@ from etcd_resize.recovery.isolation import handle_isolation_request
 from etcd_resize.recovery.procedure import handle_recovery_request
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.invocations import send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
-from etcd_resize_cli.cloud.stacks import Stack, send_request
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.instances import InstanceControl
