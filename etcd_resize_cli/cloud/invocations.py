@@ -94,7 +94,7 @@ def send_request(account: Account, stack: Stack, request: FunctionOperation[Resp
     try:
         return request.deserialize_response(response)
     except errors.MalformedRecord as error:
-        raise CommandError(error.full_message) from error
+        raise CommandError(str(error)) from error
 
 
 def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> HealthReport:
@@ -109,7 +109,7 @@ def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = Fa
     try:
         return parse_report(document)
     except errors.MalformedRecord as error:
-        raise CommandError(error.full_message) from error
+        raise CommandError(str(error)) from error
 
 
 def fetch_report_or_empty(fetch_report: Callable[[], HealthReport]) -> HealthReport:

@@ -243,7 +243,7 @@ AWS_ERROR_ADVICE = (
             "because no service control policy allows",
         ),
         f"Your organization forbids this call, and no grant overrides that. Ask its administrator to {_GRANT_LINK}."
-        " If the policy demands a region or tags, add `--region` or `--tag NAME=VALUE` to `etcd-resize role` and"
+        " If new stacks need a region or tags, add `--region` or `--tag NAME=VALUE` to `etcd-resize role` and"
         " `etcd-resize deploy`.",
         is_denial=True,
     ),

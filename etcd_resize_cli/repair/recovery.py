@@ -239,7 +239,7 @@ class Recovery:
         try:
             check_unknown_data_is_given_up(source, unusable_members, self._give_up)
         except Refused as reason:
-            raise CommandError(reason.full_message) from reason
+            raise CommandError(str(reason)) from reason
 
     # --- Restore ---
 
@@ -440,7 +440,7 @@ class Recovery:
             try:
                 self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon, foreign))
             except Refused as reason:
-                raise CommandError(reason.full_message) from reason
+                raise CommandError(str(reason)) from reason
         operations.instances.permit_automatic_stop(unstopped)
         self._unstopped_instances = unstopped
 

@@ -112,5 +112,5 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
     try:
         check_diverged_data_is_saved(report.divergences or ())
     except Refused as reason:
-        raise UpdateError(reason.full_message) from reason
+        raise UpdateError(str(reason)) from reason
     changer.announce(risks.describe_data_risk(report))

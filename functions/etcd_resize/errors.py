@@ -117,7 +117,6 @@ class EtcdResizeError(Exception):
 
     def __init__(self, text: str, remedy: str = "") -> None:
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
-        self.full_message = str(self.problem)
         super().__init__(str(self.problem))
 
     def __reduce__(self) -> tuple[object, ...]:
