@@ -135,7 +135,8 @@ def test_update_from_release_0_12_ends_a_pending_rotation_without_a_restart(
     record_key = s3.list_objects_v2(Bucket=bucket, Prefix="described/members/")["Contents"][0]["Key"]
     record_with_user_data = read_object(record_key)
 
-    world.resize(1)
+    update = playground.deploy(world.stack, {"ClusterSize": "1"})
+    assert update.ok, update.reason
     assert read_object("described/client/ca.pem") == (tmp_path / "plain.pem").read_bytes()
     assert read_object(record_key) == record_with_user_data
     assert not json.loads(read_object(state_key)).get("between")
