@@ -30,10 +30,10 @@ SERVICE_ROLE_ACTION, FUNCTION_ACTION = "logs:PutRetentionPolicy", "ec2:DescribeV
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     """Yield the stack ``etcd`` in a new account, because these tests change the default service role."""
     with Playground(
-        tmp_path / "cloud", network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
+        tmp_path_factory.mktemp("cloud"), network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
     ) as playground:
         playground.delete_s3_endpoint()
         yield World(playground, "etcd")
