@@ -25,14 +25,16 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
+from scripts.interface import files
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
+from tests.support.checkout.releases import build_release
 from tests.support.machines.containers import provide_host_addresses
 from tests.support.processes import etcdctl_writes
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, ClientProgram, DocumentedClients
-from tests.support.processes.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.etcd import UnmanagedCluster, read_cluster_view, require_etcd
 from tests.support.processes.tls import Issuer
 from tests.support.stacks.dns_lookup import resolve_records
 
@@ -46,11 +48,14 @@ MIGRATED_MEMBER_NAMES = ["moved-1", "moved-2", "moved-3"]
 
 
 @pytest.fixture
-def three(playground: Playground, tmp_path: Path) -> Iterator[UnmanagedCluster]:
-    """Start three members with the etcd version of Debian 13's package."""
+def three(
+    playground: Playground, tmp_path: Path, request: pytest.FixtureRequest
+) -> Iterator[UnmanagedCluster]:
+    """Start three members with the etcd version of Debian 13's package, unless the test asks for the default one."""
+    binary = require_etcd() if hasattr(request, "param") else require_etcd(images.TRIXIE.etcd_version)
     with provide_host_addresses(playground, TESTS_NETWORK, 3) as addresses:
         names = {f"instance{number}": address for number, address in enumerate(addresses, 1)}
-        cluster = UnmanagedCluster(require_etcd(images.TRIXIE.etcd_version), tmp_path, names)
+        cluster = UnmanagedCluster(binary, tmp_path, names)
         cluster.wait_until_healthy()
         yield cluster
         cluster.stop()
@@ -93,6 +98,43 @@ def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
     assert capture_cluster_state(three) == before
     assert [member.process.pid for member in three.members if member.is_running] == pids
     assert world.machines == []
+
+
+@pytest.mark.parametrize("three", ["default etcd"], indirect=True)
+@pytest.mark.parametrize("case", ["failed", "older", "current"])
+def test_advice_of_delete_keeps_the_quorum_beside_a_member_that_is_down(
+    playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path, case: str
+) -> None:
+    """The user calls a migration off, and skips each step that may be skipped."""
+    world = new_world(playground, f"leaves-{case}")
+    parameters = {"Tls": "off", "ExistingEndpoints": ",".join(three.endpoints)}
+    if case == "older":
+        (archive,) = (path for path in files.list_release_archives() if path.name.startswith("0.12."))
+        release = build_release(archive, playground, tmp_path)
+        parameters |= {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
+        deployment = playground.deploy(world.stack, parameters, template=release.template)
+        assert deployment.ok, deployment.reason
+        world.tls = False
+    else:
+        world.resize(2, **parameters)
+    with world.connect() as client:
+        view = client.observe_cluster()
+        client.move_leader(view.leader, view.find_member_by_name(f"{world.stack}-1"))
+    three.get_member("instance3").process.kill()
+    if case == "failed":
+        bucket = playground.get_outputs(world.stack)["SnapshotsBucket"]
+        key = f"{world.stack}/stacks/{world.stack}/settings.json"
+        playground.client("s3").delete_object(Bucket=bucket, Key=key)
+        assert world.try_delete() == "DELETE_FAILED"
+    desk = DocShell(world, tmp_path / "desk").use_policy("on-call")
+    printed = desk.run_commands([f"{'' if case == 'current' else '! '}etcd-resize delete --yes"])
+    introduction, *steps = re.split(r"^\d\. ", printed, flags=re.MULTILINE)
+    for number, step in enumerate(steps, 1):
+        if f"step {number}" not in introduction:
+            desk.run_verbatim(re.findall(r"^ {5}(.*)", step, re.MULTILINE), f"{world.stack}\n")
+    assert (world.machines, world.exists) == ([], False)
+    view = read_cluster_view(three.endpoints[:2])
+    assert (len(view.members), view.has_quorum) == (3, True)
 
 
 @contextmanager
