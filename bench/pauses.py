@@ -21,7 +21,7 @@ from statistics import mean, median
 from bench.bare_cluster import TIMEOUT_SECONDS, BareCluster, BareMember, Variables, run_bare_cluster
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
 from bench.sampling import rotate_for_round
-from etcd_resize.etcd.tuning import HASH_CHECK_MINUTES
+from etcd_resize.etcd.tuning import CATCH_UP_ENTRIES, HASH_CHECK_MINUTES
 from playground.host import tools
 from playground.load.connections import NoResponseError
 
@@ -32,7 +32,7 @@ SCALED_HOUR_SECONDS = 20.0
 MIXED_CHECK_SECONDS = 2.0
 """The interval of the hash check in the case ``mixed``. It is short, so that checks fall into the compaction."""
 WRITE_PAUSE_SECONDS = 0.02
-MEMORY_CASE_MEGABYTES = (1000, 1200, 1300, 1400, 1500, 1600)
+MEMORY_CASE_MEGABYTES = (1300, 1400, 1500, 1600)
 SCANS_METRIC = "etcd_mvcc_hash_rev_duration_seconds_count"
 BYTES_IN_USE_METRIC = "etcd_mvcc_db_total_size_in_use_in_bytes"
 COLUMNS = (
@@ -131,7 +131,7 @@ def report_writes(title: str, cluster: BareCluster) -> Iterator[None]:
         finally:
             stop.set()
     durations, failures = zip(*(writer.result() for writer in writers), strict=True)
-    cells = [
+    cells: list[list[float]] = [
         [time.monotonic() - started_at],
         [member.read_metric(SCANS_METRIC) - scans[member] for member in members],
         [(member.count_bytes_read() - bytes_read[member]) // 10**6 for member in members],
@@ -223,21 +223,24 @@ def measure_mixed_clusters(folder: Path, batchings: Sequence[Batching]) -> None:
 def measure_growing_database(folder: Path) -> None:
     """Compact a member at several sizes, to find the size from which it reads its database from the disk.
 
-    Each value is a write of its own, so that etcd's Raft log takes as much memory as with real clients. A first
-    compaction loads the pages that the filling has evicted, so the second reads only what cannot stay in memory. The
-    disk is not throttled, because only the bytes read matter.
+    A first compaction loads the pages that the filling has evicted, so the second reads only what cannot stay in
+    memory. The disk is not throttled, because only the bytes read matter.
     """
-    value = os.urandom(LARGE_VALUES.value_bytes)
-    with run_bare_cluster(folder, [{}]) as cluster, ThreadPoolExecutor(16) as pool:
+    value, values_per_write = os.urandom(LARGE_VALUES.value_bytes), 25
+    # The Raft log should take about as much memory as if each value were a write of its own.
+    variables = {"ETCD_SNAPSHOT_CATCHUP_ENTRIES": str(CATCH_UP_ENTRIES // values_per_write)}
+    with run_bare_cluster(folder, [variables]) as cluster:
 
-        def write_key(_: int) -> None:
-            cluster.connections.put(cluster.leader.url, os.urandom(16), value, TIMEOUT_SECONDS)
+        def write_keys(transactions: int) -> None:
+            for _ in range(transactions):
+                pairs = [(os.urandom(16), value) for _ in range(values_per_write)]
+                cluster.connections.put_all(cluster.leader.url, pairs, TIMEOUT_SECONDS)
 
         for megabytes in MEMORY_CASE_MEGABYTES:
             while cluster.leader.read_metric(BYTES_IN_USE_METRIC) < megabytes * 10**6:
-                list(pool.map(write_key, range(500)))
+                write_keys(20)
             cluster.compact_history()
-            write_key(0)
+            write_keys(1)  # etcd does not compact the same revision twice.
             with report_writes(f"{megabytes} MB in use", cluster):
                 cluster.compact_history()
 

@@ -14,6 +14,8 @@ from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart
 from etcd_resize_cli.diagnosis.situation import Situation
 
 UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
+LOCKOUT_OBSTACLE = "a replacement would disconnect clients that cannot connect again"
+"""The reason why a replacement that can wait is not advised while no name serves a new client."""
 
 
 def find_obstacle(action: Action, situation: Situation) -> str:

@@ -27,7 +27,7 @@ from etcd_resize_cli.diagnosis.checks import (
 )
 from etcd_resize_cli.diagnosis.checks.stack_status import check_stack_status
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.preconditions import find_obstacle
+from etcd_resize_cli.diagnosis.preconditions import LOCKOUT_OBSTACLE, find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 CHECKED_KINDS = {
@@ -129,6 +129,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from _convert_remaining_problems(situation)
     yield from stack.check_instance_types(situation)
     yield from stack.check_orphaned_instances(situation)
+    yield from database.check_database_fits_memory(situation)
     if situation.report_error:
         yield Finding.from_problem(situation.report_error)
 
@@ -185,9 +186,7 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
         elif problem.kind == "revocation" and any(quorum.check_hidden_voters(situation)):
             finding = replace(finding, obstacle="the functions must reach the members to send them the list")
         if situation.locks_out_new_clients and any(isinstance(action, Replace) for action in finding.actions):
-            finding = replace(
-                finding, obstacle="a replacement would disconnect clients that cannot connect again"
-            )
+            finding = replace(finding, obstacle=LOCKOUT_OBSTACLE)
         yield finding
 
 

@@ -1,4 +1,4 @@
-"""Check for databases that are corrupt, deleted, full or nearly full."""
+"""Check for databases that are corrupt, deleted, full, nearly full, or too large for the memory."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from etcd_resize.model.report import HealthReport, ReportedMember
 from etcd_resize.planning.health.assessment import (
     Condition,
 )
+from etcd_resize.planning.health.evidence import MIB
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.safety import judge_removal
 from etcd_resize_cli.diagnosis import sizing
@@ -22,7 +23,7 @@ from etcd_resize_cli.diagnosis.actions import (
 from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.checks.stack import RECENT_SNAPSHOT_SECONDS
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.preconditions import find_obstacle
+from etcd_resize_cli.diagnosis.preconditions import LOCKOUT_OBSTACLE, find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
@@ -112,6 +113,41 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
             remedy="" if report.live_data else load.UNMEASURED_HISTORY_REMEDY,
             actions=(Replace(parameters=sizing.suggest_larger_quota(situation.parameters, quota)),),
         )
+
+
+def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
+    """Warn of the stack's members whose data has outgrown their memory, and advise larger instances.
+
+    Only the bytes in use count, because a compaction does not read the free pages of the database file.
+    """
+    launch_types = {managed.address: managed.launch_type for managed in situation.report.managed}
+    names, descriptions = [], []
+    for member in situation.assessment.members:
+        current_type = member.instance.instance_type if member.instance else ""
+        instance_type = current_type or launch_types.get(member.address, "")
+        capacity = sizing.estimate_page_cache_bytes(instance_type)
+        if member.is_own and capacity is not None and member.reported.db_in_use > capacity:
+            names.append(member.name)
+            descriptions.append(f"about {capacity / MIB:,.0f} MiB on {instance_type}")
+    if not names:
+        return
+    in_use = max(member.db_in_use for member in situation.report.members)
+    new_type = sizing.find_instance_type_for_database(situation.parameters.instance_type, in_use)
+    if new_type == situation.parameters.instance_type:
+        action = Replace(tuple(names))
+    else:
+        action = Replace(parameters=(f"InstanceType={new_type}",))
+    yield Finding(
+        "memory",
+        f"the database has {in_use / MIB:,.0f} MiB in use, which is more than {', '.join(names)} can keep in memory"
+        f" ({', '.join(dict.fromkeys(descriptions))}), so each compaction can delay writes for seconds",
+        "replace the members with an InstanceType that has more memory, or shrink the data"
+        " (docs/guides/production.md#memory)",
+        (action,) if new_type else (),
+        Severity.WARNING,
+        tuple(names),
+        obstacle=LOCKOUT_OBSTACLE if situation.locks_out_new_clients else "",
+    )
 
 
 def can_defragment_free_enough_space(report: HealthReport) -> bool:

@@ -34,7 +34,7 @@ an hour, and still finds a corrupt member within 15 minutes if the compaction ta
 """
 MEMORY_GIB_BY_SIZE = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "large": 8.0}
 """The memory of an instance, by the size in its instance type."""
-_MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
+MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
 """The factors for instance families with more or less memory than usual, by the family's first letter."""
 _FIRST_WITH_STABLE_NAMES: Version = (3, 6, 0)
 _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
@@ -134,5 +134,5 @@ def is_quota_larger_than_memory(instance_type: str, quota: int) -> bool:
     The result is always false up to the default quota, because small instances use that quota as well.
     """
     family, _, size = instance_type.partition(".")
-    memory = MEMORY_GIB_BY_SIZE.get(size, math.inf) * _MEMORY_FACTOR_BY_FAMILY.get(family[:1], 1.0) * 1024**3
+    memory = MEMORY_GIB_BY_SIZE.get(size, math.inf) * MEMORY_FACTOR_BY_FAMILY.get(family[:1], 1.0) * 1024**3
     return quota > int(ETCD_DEFAULTS["QuotaBackendBytes"]) and quota >= memory

@@ -1,0 +1,95 @@
+"""Test the warning of ``status`` about a database that has outgrown the members' memory."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.instances import MemberInstance
+from etcd_resize.planning.rules import compute_min_volume_gib
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.sizing import estimate_page_cache_bytes
+from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
+from playground.host import tools
+from tests.support.fakes.health_reports import GIB, build_health_report, build_member
+from tests.support.fakes.situations import parse_situation
+
+
+def build_report(megabytes: int, launch_type: str = "", **member_fields: Any) -> dict[str, Any]:
+    fields = {"db_size": megabytes * 10**6, "db_in_use": megabytes * 10**6} | member_fields
+    report = build_health_report(*(build_member(number, **fields) for number in (1, 2, 3)), state="healthy")
+    return report | {"managed": [managed | {"launch_type": launch_type} for managed in report["managed"]]}
+
+
+def judge_report(report: dict[str, Any], stack_type: str, *current_types: str) -> ClusterVerdict:
+    """Judge a cluster whose instances have the stack's type, unless ``current_types`` says otherwise."""
+    instances = [
+        MemberInstance(f"etcd-{number}", f"10.0.0.{number}", f"i-{number}", "running", instance_type=name)
+        for number, name in enumerate(current_types or [stack_type] * 3, 1)
+    ]
+    return judge_cluster(parse_situation(report, instances, parameters={"InstanceType": stack_type}))
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "instance_type", "advised_type"),
+    [
+        (1500, "t4g.small", "t4g.medium"),
+        (700, "t3.micro", "t3.small"),
+        (1500, "t4g.nano", "t4g.medium"),
+        (1500, "c7g.medium", "c7g.large"),
+        (7500, "c7i-flex.xlarge", "c7i-flex.2xlarge"),
+    ],
+)
+def test_advised_instance_type_ends_the_warning(
+    megabytes: int, instance_type: str, advised_type: str
+) -> None:
+    verdict = judge_report(build_report(megabytes), instance_type)
+    (warning,) = verdict.warnings
+    assert verdict.is_healthy
+    assert "more than etcd-1, etcd-2, etcd-3 can keep in memory" in warning.text
+    assert warning.command == f"etcd-resize replace --all InstanceType={advised_type}"
+    assert judge_report(build_report(megabytes), advised_type).findings == []
+
+
+def test_free_pages_do_not_count() -> None:
+    assert judge_report(build_report(1000, db_size=1700 * 10**6), "t4g.small").findings == []
+
+
+@pytest.mark.parametrize(
+    "instance_type", ["", "q1.small", "t9g.small", "is4gen.medium", "c5n.large", "m7g.metal"]
+)
+def test_unknown_instance_type_gets_no_warning(instance_type: str) -> None:
+    assert judge_report(build_report(8000), instance_type).findings == []
+
+
+def test_launch_type_counts_only_if_the_current_type_is_unknown() -> None:
+    report = build_report(1500, "t4g.small")
+    (warning,) = judge_report(report, "t4g.large", "t4g.large", "", "t4g.small").warnings
+    assert warning.command == "etcd-resize replace etcd-2 etcd-3"
+
+
+def test_no_replacement_is_advised_if_the_memory_of_new_members_is_unknown() -> None:
+    (warning,) = judge_report(build_report(1500), "q1.small", *["t4g.small"] * 3).warnings
+    assert (warning.kind, warning.command) == ("memory", "")
+
+
+def test_no_replacement_is_advised_while_clients_could_not_connect_again() -> None:
+    (warning,) = judge_report(build_report(1500) | {"serves_new_clients": False}, "t4g.small").warnings
+    assert (warning.kind, warning.command) == ("memory", "")
+
+
+def test_advice_for_a_nearly_full_database_comes_first() -> None:
+    findings = judge_report(build_report(1900, quota_used=0.88), "t4g.small").findings
+    assert [finding.kind for finding in findings] == ["no-space", "memory"]
+    assert choose_next_command(findings).endswith(f"QuotaBackendBytes={4 * GIB} InstanceType=t4g.large")
+
+
+def test_sizing_table_agrees_with_the_checks() -> None:
+    page = (tools.ROOT / "docs/guides/production.md").read_text()
+    rows = re.findall(r"^\| ([\d.]+) GiB \|.*?\| `(t4g\.\w+)`.*?\| `(\d+)`.*?\| (\d+) \|", page, re.MULTILINE)
+    assert len(rows) == 4
+    for data_gib, instance_type, quota, volume_gib in rows:
+        assert float(data_gib) * GIB <= min(int(quota), estimate_page_cache_bytes(instance_type) or 0)
+        assert int(volume_gib) == compute_min_volume_gib(int(quota))
