@@ -15,6 +15,7 @@ from etcd_resize.aws.bucket import StateStore
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import State, parse_stack_name
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -127,7 +128,7 @@ class DerivedOutputs(Mapping[str, str]):
         return f"{self._parameters['MemberName']}@{address}/{instance}" if address else ""
 
     def _find_address(self, instance: str) -> str:
-        """Return the address of the member's instance. If that is terminated, only its network interface has it."""
+        """Return the address of the member's instance, even if the instance and its network interface are gone."""
         ec2 = self._account.client("ec2")
         for description in find_instances(ec2, {"instance-id": [instance]}):
             if address := description.get("PrivateIpAddress"):
@@ -135,7 +136,10 @@ class DerivedOutputs(Mapping[str, str]):
         logical_id = "GreenInterface" if self._parameters.get("Colour") == "green" else "NetworkInterface"
         filters = [{"Name": "network-interface-id", "Values": [self._find_physical_id(logical_id)]}]
         interfaces = ec2.describe_network_interfaces(Filters=filters)["NetworkInterfaces"]
-        return str(interfaces[0]["PrivateIpAddress"]) if interfaces else ""
+        if interfaces:
+            return str(interfaces[0]["PrivateIpAddress"])
+        identity = Identity.parse(self._find_physical_id("Member"))
+        return identity.address if identity else ""
 
     def _find_published_names(self) -> str:
         """Return the ID of the member's DNS records if the cluster publishes them, and ``none`` otherwise."""

@@ -164,6 +164,9 @@ def test_a_member_whose_stack_has_no_outputs_is_never_left_out(cloud: AccountWit
     cloud.instance = {}  # A terminated instance has no address.
     with pytest.raises(CommandError, match="its output Listed cannot be found"):
         list_members()
+    cloud.resources["member"]["Member"] = "etcd/etcd-1@10.0.0.1"
+    assert list_members() == [MEMBER_ENTRY]
+    del cloud.resources["member"]["Member"]
     cloud.api.describe_network_interfaces.return_value = {
         "NetworkInterfaces": [{"PrivateIpAddress": "10.0.0.1"}]
     }
