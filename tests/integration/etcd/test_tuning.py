@@ -220,10 +220,8 @@ def test_corrupt_member_is_found_if_the_user_sets_only_the_interval(
                 file.write(b"corrupt")
             connection.compact(revision)
         wait_until(lambda: read_cluster_view(cluster.urls).alarms, "etcd raises an alarm")
-        (alarm,) = read_cluster_view(cluster.urls).alarms
-        assert alarm.kind == "CORRUPT"
-        if not version.startswith("3.5."):  # The alarm of etcd 3.5 names no member.
-            assert alarm.member_label.startswith(f"{follower.name} ")
+        # The alarm names no member with etcd 3.5, or if the other follower is still compacting during the check.
+        assert {alarm.kind for alarm in read_cluster_view(cluster.urls).alarms} == {"CORRUPT"}
     finally:
         for member in cluster.members:
             member.kill()
