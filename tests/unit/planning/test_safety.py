@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, Health, Member
+from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.planning.disruptions import Disruption, Effect
-from etcd_resize.planning.health.assessment import Assessment, assess_view
-from etcd_resize.planning.safety import Risk, choose_successor
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment, assess_view
+from etcd_resize.planning.safety import Risk, choose_successor, judge_promotion, judge_removal, judge_stop
 from etcd_resize_cli.cloud.report_parser import parse_report
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.failure_scenarios import MonitoredStack
@@ -65,6 +66,7 @@ def test_disconnect_does_not_restart_the_only_link_between_two_members() -> None
 
 HEALTH_BY_CONDITION = {
     "serving": Health(serving=True, reachable=True, leader=1),
+    "serving-without-leader": Health(serving=True, reachable=True),
     "slow": Health(serving=False, reachable=True, leader=1),
     "leaderless": Health(serving=False, reachable=True),
     "unseen": Health(serving=False),
@@ -72,13 +74,26 @@ HEALTH_BY_CONDITION = {
 }
 
 
-def assess_voters(conditions: str) -> Assessment:
-    """Assess a cluster that has one voter for each word in ``conditions``. The first voter is the leader."""
-    voters = tuple(
-        Member(number, f"etcd-{number}", (), health=HEALTH_BY_CONDITION[condition])
-        for number, condition in enumerate(conditions.split(), 1)
+def assess_voters(conditions: str, cuts: str | None = None, learners: str = "") -> Assessment:
+    """Assess a cluster that has one voter for each word in ``conditions``. The first voter is the leader.
+
+    ``cuts`` lists the broken links, such as ``2-3``. Without it, the links are unknown.
+    """
+    ids = tuple(str(number) for number, _ in enumerate(conditions.split(), 1))
+    members = tuple(
+        Member(
+            number, f"etcd-{number}", (), is_learner=number > len(ids), health=HEALTH_BY_CONDITION[condition]
+        )
+        for number, condition in enumerate(f"{conditions} {learners}".split(), 1)
     )
-    return assess_view(ClusterView(7, voters, has_quorum="serving" in conditions))
+    links = (
+        None if cuts is None else PeerLinks(ids, ids, broken=tuple((cut[0], cut[2]) for cut in cuts.split()))
+    )
+    return assess_view(ClusterView(7, members, has_quorum="serving" in conditions, links=links))
+
+
+def select_members(assessment: Assessment, numbers: str) -> list[AssessedMember]:
+    return [assessment.members[int(number) - 1] for number in numbers.split()]
 
 
 @pytest.mark.parametrize(
@@ -100,6 +115,88 @@ def test_stop_relies_on_unproved_votes_only_for_one_unhealthy_member_and_under_t
     assessment = assess_voters(conditions)
     stop = Disruption(Effect.STOP, assessment.members[-count:], assessment)
     assert (stop.judge().risk, stop.needs_lock) == (risk, True)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "cuts", "stopping", "risk"),
+    [
+        ("serving serving serving", None, "3", Risk.NONE),
+        ("serving serving serving", None, "1", Risk.UNVERIFIED),
+        ("serving serving serving", "", "1", Risk.NONE),
+        ("serving serving serving", "2-3", "1", Risk.UNSAFE),
+        ("serving unseen slow", None, "3", Risk.UNSAFE),
+        ("serving serving", None, "2", Risk.INTERRUPTION),
+        ("unseen unseen down", None, "3", Risk.NONE),
+        ("leaderless down down", None, "1", Risk.NONE),
+    ],
+)
+def test_stop_must_leave_a_connected_majority_unless_it_costs_no_quorum(
+    conditions: str, cuts: str | None, stopping: str, risk: Risk
+) -> None:
+    assessment = assess_voters(conditions, cuts)
+    assert judge_stop(assessment, select_members(assessment, stopping)).risk == risk
+
+
+@pytest.mark.parametrize("gap", ["unmeasured", "unwatched"])
+def test_stop_of_the_leader_is_unverified_if_the_links_of_a_follower_are_unknown(gap: str) -> None:
+    assessment = assess_voters("serving serving serving", "")
+    report = replace(assessment.report, links=replace(assessment.report.links, **{gap: ("2",)}))
+    assert judge_stop(replace(assessment, report=report), assessment.voters[:1]).risk == Risk.UNVERIFIED
+
+
+@pytest.mark.parametrize(
+    ("conditions", "leaving", "risk"),
+    [
+        ("serving serving down", "3 2", Risk.NONE),
+        ("serving serving down", "2 3", Risk.UNSAFE),
+        ("serving serving down", "4 2", Risk.UNSAFE),
+        ("serving slow slow", "4", Risk.NONE),
+        ("unseen unseen unseen", "4", Risk.UNSAFE),
+    ],
+)
+def test_each_removal_in_a_series_must_keep_the_quorum(conditions: str, leaving: str, risk: Risk) -> None:
+    """The fourth member is a learner."""
+    assessment = assess_voters(conditions, learners="unseen")
+    assert judge_removal(assessment, select_members(assessment, leaving)).risk == risk
+
+
+@pytest.mark.parametrize(
+    ("conditions", "learners", "risk"),
+    [
+        ("serving serving down", "serving", Risk.NONE),
+        ("serving serving down", "unseen", Risk.UNSAFE),
+        ("serving serving down", "unseen serving", Risk.UNSAFE),
+        ("serving slow slow", "serving", Risk.UNSAFE),
+    ],
+)
+def test_promotion_needs_a_majority_of_the_voters_and_the_promoted_learner(
+    conditions: str, learners: str, risk: Risk
+) -> None:
+    assessment = assess_voters(conditions, learners=learners)
+    assert judge_promotion(assessment, select_members(assessment, "4")).risk == risk
+
+
+@pytest.mark.parametrize(
+    ("conditions", "cuts", "leaving", "can_lead"),
+    [
+        ("serving serving serving", "2-3", "", True),
+        ("serving serving serving", "2-3", "1", False),
+        ("serving serving unseen", "", "1", False),
+        ("serving serving serving", "", "2", False),
+        ("serving slow serving", "1-2", "", False),
+        ("serving serving serving serving serving", "2-3 2-4 2-5", "5 4 3", False),
+        ("leaderless leaderless leaderless", "", "", True),
+        ("leaderless serving-without-leader leaderless", "", "", True),
+    ],
+)
+def test_successor_must_stay_and_reach_the_leader_and_each_majority(
+    conditions: str, cuts: str, leaving: str, *, can_lead: bool
+) -> None:
+    """The second member is the only candidate."""
+    assessment = assess_voters(conditions, cuts)
+    candidate = assessment.voters[1]
+    successor = choose_successor(assessment, [candidate], select_members(assessment, leaving))
+    assert successor == (candidate if can_lead else None)
 
 
 def test_unseen_member_does_not_get_the_leadership() -> None:
