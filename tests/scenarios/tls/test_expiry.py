@@ -189,5 +189,6 @@ def test_expired_ca_does_not_become_the_signer_again() -> None:
     world.resize(1, TlsAuthorities="1,2")
     world.resize(1, TlsAuthorities="2,1")
     advance_and_renew(world, 101)
-    assert not world.deploy(1, TlsAuthorities="1,2").ok
+    with pytest.raises(Refused, match="expired"):
+        world.send_settings_event(TlsAuthorities="1,2")
     assert json.loads(world.bucket.key_store["etcd/pki/authority"])["trusted"] == [2, 1]
