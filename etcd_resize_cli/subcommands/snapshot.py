@@ -28,12 +28,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         for uri, details in snapshots.list_snapshots(account, stack).items():
             print(f"{details}  {uri}")
         return 0
-    with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
-        response = send_request(account, stack, TakeSnapshot())
-    print(response.get("Snapshot") or response["Nothing"])
     report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
+    with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
+        response = send_request(account, stack, TakeSnapshot())
+    print(response.get("Snapshot") or response["Nothing"])
     if arguments.check:
         check_result = send_request(account, stack, CheckSnapshot())
         print_function_response(check_result)

@@ -35,3 +35,15 @@ def test_warning_about_v2_keys_goes_to_standard_error(
     assert snapshot.run(Mock(), "etcd", build_parser().parse_args(["snapshot"])) == 0
     output = capsys.readouterr()
     assert (output.out, "lack the keys of the v2 API" in output.err) == (f"{URI}\n", warns)
+
+
+def test_interrupted_snapshot_has_already_warned(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    report = HealthReport(members=(ReportedMember(name="etcd-1", serves_v2=True),))
+    monkeypatch.setattr(snapshot, "get_cluster_stack", Mock())
+    monkeypatch.setattr(snapshot, "fetch_health_report", Mock(return_value=report))
+    monkeypatch.setattr(snapshot, "send_request", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        snapshot.run(Mock(), "etcd", build_parser().parse_args(["snapshot"]))
+    assert "lack the keys of the v2 API" in capsys.readouterr().err
