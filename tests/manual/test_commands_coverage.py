@@ -19,7 +19,6 @@ UNTESTED_COMMANDS = {
     "aws cloudformation continue-update-rollback": "the playground's KMS denies no request, so no rollback gets stuck",
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
     "butane --strict": "no package here has Butane; Ignition's own program validates the documents",
-    "etcdctl member remove": "the pages name no member; test_existing_cluster.py runs the lines that delete prints",
     "etcdctl user passwd": "the page names no user, and only release 0.8 and earlier could store an empty password",
     "make audit": "it needs internet access",
     "make bench": "it measures for a quarter of an hour",

@@ -53,9 +53,13 @@ def check_corruption(situation: Situation) -> Iterator[Finding]:
     """Report each of etcd's CORRUPT alarms."""
     for member_id in situation.report.list_affected_members("corrupt"):
         if not member_id:
-            text = "alarm CORRUPT: the members have different data, and no majority agrees"
+            text = "alarm CORRUPT: the members have different data, and etcd does not say which one is wrong"
+            remedy = (
+                "compare their hashes as docs/incidents/corrupt-data.md describes. Restore a snapshot only if no"
+                " majority agrees, because that loses all later writes"
+            )
             list_snapshots = Subcommand(("snapshot", "--list"))
-            yield Finding("corrupt", text, "restore one of the snapshots", (list_snapshots,), Severity.OUTAGE)
+            yield Finding("corrupt", text, remedy, (list_snapshots,), Severity.OUTAGE)
             continue
         members = [member for member in situation.assessment.members if member.id == member_id]
         text = (

@@ -446,3 +446,10 @@ def test_alarm_is_reported_as_resolved_regardless_of_other_alarms() -> None:
         parse_situation(build_health_report(*HEALTHY_MEMBERS, state="healthy"), alarms=alarms)
     )
     assert ["is over" in problem.text for problem in problems] == [False, True, True]
+
+
+def test_corruption_alarm_without_a_member_advises_a_comparison_before_any_restore() -> None:
+    findings = diagnose_problems(parse_situation(build_scenario_report("all corrupt")))
+    (finding,) = (finding for finding in findings if finding.kind == "corrupt")
+    assert "no majority" not in finding.text
+    assert "docs/incidents/corrupt-data.md" in finding.remedy

@@ -25,12 +25,14 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.machines.memory_limit import create_memory_cgroup
 from tests.support.processes.etcd import (
     EtcdProcess,
     build_etcd_environment,
     read_cluster_view,
     require_etcd,
+    run_script,
     wait_for_healthy_cluster,
 )
 
@@ -200,6 +202,22 @@ def test_each_etcd_starts_with_the_interval_of_the_hash_check(
     assert has_interval == (version != "3.4.23")
 
 
+def remove_corrupt_member_as_documented(etcd: Path, urls: list[str]) -> None:
+    comparison, removal = read_command_blocks("docs/incidents/corrupt-data.md")["Compare the hashes"]
+    hash_lines, member_lines = (
+        run_script(command, etcd.parent, ",".join(urls)).splitlines() for command in comparison
+    )
+    hashes = dict(line.split(", ")[:2] for line in hash_lines)
+    (odd_url,) = (url for url in urls if [*hashes.values()].count(hashes[url]) == 1)
+    (member_id,) = (line.partition(",")[0] for line in member_lines if odd_url in line)
+    for command in removal:
+        # etcd removes a member only after the others have been connected for five seconds.
+        retry = (
+            f"for attempt in $(seq 30); do {command.replace('ID', member_id)} && exit; sleep 1; done; exit 1"
+        )
+        run_script(retry, etcd.parent, ",".join(urls))
+
+
 def test_corrupt_member_is_found_if_the_user_sets_only_the_interval(
     each_etcd: Path, tmp_path: Path, addresses: list[str]
 ) -> None:
@@ -222,6 +240,11 @@ def test_corrupt_member_is_found_if_the_user_sets_only_the_interval(
         wait_until(lambda: read_cluster_view(cluster.urls).alarms, "etcd raises an alarm")
         # The alarm names no member with etcd 3.5, or if the other follower is still compacting during the check.
         assert {alarm.kind for alarm in read_cluster_view(cluster.urls).alarms} == {"CORRUPT"}
+        remove_corrupt_member_as_documented(each_etcd, cluster.urls)
+        sound_urls = [url for url in cluster.urls if url != follower.client_url]
+        assert wait_for_healthy_cluster(sound_urls, 2).alarms == ()
+        with create_client(sound_urls[0], None, timeout=20) as connection:
+            assert connection.put("key", "next", prev_kv=True).prev_kv.value == b"correct value"
     finally:
         for member in cluster.members:
             member.kill()

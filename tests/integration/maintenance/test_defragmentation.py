@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -28,6 +26,7 @@ from tests.support.processes.etcd import (
     EtcdProcess,
     UnmanagedCluster,
     build_etcd_environment,
+    run_script,
     wait_for_healthy_cluster,
 )
 from tests.support.processes.process_stack import create_services_for_cluster
@@ -99,16 +98,6 @@ def test_compaction_frees_every_member_of_a_full_cluster_and_keeps_the_current_v
 def fill_database(gateway: EtcdClient, member: Member) -> None:
     for _ in range(50):
         gateway.measure_write_latency(member, HEALTH_KEY, LARGE_VALUE)
-
-
-def run_script(script: str, programs: Path, endpoints: str) -> None:
-    environment = {
-        "PATH": os.pathsep.join((str(programs), os.defpath)),
-        "ETCDCTL_ENDPOINTS": endpoints,
-    }
-    subprocess.run(
-        ["sh", "-euxc", script], env=environment, check=True, capture_output=True, text=True, timeout=60
-    )
 
 
 def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(

@@ -112,6 +112,17 @@ class UnmanagedCluster:
             member.kill()
 
 
+def run_script(script: str, programs: Path, endpoints: str) -> str:
+    """Run shell commands with the etcdctl in the folder ``programs``, and return their output."""
+    environment = {
+        "PATH": os.pathsep.join((str(programs), os.defpath)),
+        "ETCDCTL_ENDPOINTS": endpoints,
+    }
+    return subprocess.run(
+        ["sh", "-euxc", script], env=environment, check=True, capture_output=True, text=True, timeout=60
+    ).stdout
+
+
 def read_cluster_view(endpoints: Sequence[str]) -> ClusterView:
     """Read the current state of the cluster behind these endpoints."""
     client = EtcdClient(endpoints)
