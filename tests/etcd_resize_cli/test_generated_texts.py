@@ -35,6 +35,7 @@ from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.samconfig import files, values
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
+from tests.support.fakes.described_stack import STACK
 
 FRAGMENTS = [
     *" \t\n\r'\"\\$`*?~#;&|<>(){}[]!%@:,=-/",
@@ -180,7 +181,7 @@ def test_key_is_shown_escaped_and_otherwise_unchanged(key: str) -> None:
     def list_users() -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(etcd_users, "send_request", lambda *_, **__: response)
-            etcd_users.print_users(None, None)  # type: ignore[arg-type]
+            etcd_users.print_users(None, STACK)  # type: ignore[arg-type]
 
     for output, count in (
         (run_as_subcommand(lambda: sys.stdout.write("\n".join(table)), "status", "--by-prefix"), 1),

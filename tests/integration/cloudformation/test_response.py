@@ -161,6 +161,7 @@ def run(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> It
         context = FakeLambdaContext(seconds)
         try:
             with world.sending_events():
+                world.stacks.begin_turn(sent, world.clock)
                 provider.handler(
                     sent | {"ResponseURL": f"https://{HOST}:{port}/some/answer?{SECRET_SIGNATURE}"}, context
                 )

@@ -241,7 +241,7 @@ def test_members_that_cannot_leave_a_joined_cluster_are_published_again() -> Non
 
     def fail_after_withdrawal() -> None:
         if world.zone.list_addresses(DOMAIN) == {"10.9.0.1"}:
-            world.etcd.down.add(next(member.id for member in world.etcd.members if member.name == "m3"))
+            world.etcd.down.update(member.id for member in world.etcd.members if member.name in {"m2", "m3"})
 
     world.clock.ticks.append(fail_after_withdrawal)
     with pytest.raises(Refused):

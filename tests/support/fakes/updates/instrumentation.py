@@ -33,8 +33,8 @@ def add_checkpoints(world: FakeStack) -> None:
 
 
 def _add_checkpoint(side_effect: Callable[..., Any]) -> Callable[..., Any]:
-    def call_and_pass_checkpoint(*arguments: Any) -> Any:
-        result = side_effect(*arguments)
+    def call_and_pass_checkpoint(*arguments: Any, **keywords: Any) -> Any:
+        result = side_effect(*arguments, **keywords)
         pass_checkpoint()
         return result
 
