@@ -14,7 +14,7 @@ from etcd_resize import errors
 from etcd_resize.aws import is_outage_error
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import (
     HealthReport,
 )

@@ -15,7 +15,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
-from etcd_resize.model.records import STALE_STATUS_SECONDS, parse_stack_name
+from etcd_resize.model.stack_description import STALE_STATUS_SECONDS, parse_stack_name
 from etcd_resize.model.stack_status import Allows, StackStatus, WayOut
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account

@@ -16,8 +16,9 @@ from etcd_resize.aws import format_aws_error
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.maintenance_operations import TakeSnapshot
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, RecoveryRecord
+from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import UNAVAILABLE, HealthReport, StoredMember
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import (

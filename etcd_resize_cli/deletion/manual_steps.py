@@ -12,7 +12,7 @@ from etcd_resize.errors import FAILED_DELETION_PAGE
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import build_client_url
-from etcd_resize.model.records import SNAPSHOTS_PREFIX
+from etcd_resize.model.snapshots import SNAPSHOTS_PREFIX
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.sources import find_current_members
 from etcd_resize_cli.cloud import denials

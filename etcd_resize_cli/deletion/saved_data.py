@@ -9,7 +9,8 @@ from datetime import UTC, datetime, timedelta
 
 from etcd_resize.aws import parse_tags
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.records import SNAPSHOTS_PREFIX, RecoveryRecord
+from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.snapshots import SNAPSHOTS_PREFIX
 from etcd_resize.planning.recovery.snapshot_lineage import (
     Lineage,
     backfill_recovery_record,

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.assignments import format_assignments
 from etcd_resize_cli.deployment import hcl

@@ -14,7 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws.queries import list_domain_records, list_private_zones, list_stack_resources, parse_image
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.records import MEMBER_NUMBERS
+from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.zone_move import list_foreign_names
 from etcd_resize_cli.cloud import denials, networks

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.releases import substitute_architecture_in_url
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, State, StoredSettings
+from etcd_resize.model.records import State, StoredSettings
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.account import Account

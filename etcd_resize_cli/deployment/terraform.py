@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.assignments import split_words

@@ -6,7 +6,7 @@ from typing import Any
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.model.records import is_nested_stack, parse_stack_name
+from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.instance_power import is_protection_enabled

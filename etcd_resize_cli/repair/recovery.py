@@ -13,7 +13,6 @@ from uuid import uuid4
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance_status import READY, UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import (
     LEASES_AUTO,
     LEASES_REVOKE,
@@ -22,6 +21,7 @@ from etcd_resize.model.recovery_preview import (
     RecoverySource,
 )
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import (
     HealthReport,
     StoredMember,

@@ -15,7 +15,7 @@ from rich.console import Console
 from etcd_resize.aws import find_instances, paginate
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.instances import TERMINATED
-from etcd_resize.model.records import parse_stack_name
+from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud import denials, events

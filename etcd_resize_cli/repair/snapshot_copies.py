@@ -13,13 +13,8 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import format_aws_error, paginate
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.records import (
-    AUTHORITY_EXPORT_FILE,
-    AUTOMATIC_REPLACEMENT_PARAMETER,
-    MEMBER_NUMBERS,
-    PARAMETERS_FILE,
-    SNAPSHOTS_PREFIX,
-)
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, MEMBER_NUMBERS
+from etcd_resize.model.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account

@@ -21,8 +21,8 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws.bucket import SnapshotStore, StateStore
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model import prefix_restore, report
-from etcd_resize.model.records import KeyspaceSummary, SnapshotCopyRecord
 from etcd_resize.model.serialization import map_fields_to_json_keys
+from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCopyRecord
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.deployment.costs import build_sample_health_report
 from etcd_resize_cli.subcommands.parsers import SubcommandParser

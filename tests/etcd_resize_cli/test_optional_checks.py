@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError
 
 from etcd_resize.model.maintenance_operations import ListUsers, TakeSnapshot
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud import denials, invocations
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack

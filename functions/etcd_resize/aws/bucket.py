@@ -39,21 +39,17 @@ from etcd_resize.model.denials import USERS_OBJECT, WITHOUT_TLS
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.records import (
-    KeyspaceSummary,
-    MemberRecord,
-    Outages,
-    RefreshRecord,
-    SnapshotCheckResult,
-    SnapshotCopyRecord,
-    State,
-    StoredSettings,
-    StoredSnapshot,
-    get_member_record_key,
-)
+from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
+from etcd_resize.model.replacement import Outages, RefreshRecord
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.snapshot_names import get_time_taken, is_split_snapshot
+from etcd_resize.model.snapshots import (
+    KeyspaceSummary,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
+    StoredSnapshot,
+)
 
 _REGIONAL_S3_OPTIONS = {"addressing_style": "virtual", "us_east_1_regional_endpoint": "regional"}
 _REGIONAL_ENDPOINT_CONFIG = Config(signature_version="s3v4", s3=_REGIONAL_S3_OPTIONS)

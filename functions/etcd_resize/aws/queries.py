@@ -17,7 +17,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
 from etcd_resize.model.events import HistoryEntry
 from etcd_resize.model.instances import ImageDescription
-from etcd_resize.model.records import is_nested_stack, parse_stack_name
+from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
 from etcd_resize.model.stack_status import StackStatus
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password

@@ -40,7 +40,8 @@ from etcd_resize.model.plan import (
     TakeSnapshot,
     UnprotectInstance,
 )
-from etcd_resize.model.records import ManagedMember, RecoveryRecord, build_cluster_token
+from etcd_resize.model.records import ManagedMember, RecoveryRecord
+from etcd_resize.model.stack_description import build_cluster_token
 from etcd_resize.planning.rules import Progress
 
 logger = logging.getLogger(__name__)

@@ -44,9 +44,10 @@ from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.records import STALE_STATUS_SECONDS, SnapshotCheckResult
 from etcd_resize.model.report import HEALTHY
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.snapshots import SnapshotCheckResult
+from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
 from etcd_resize.model.text import format_command, protect_operand
 
 

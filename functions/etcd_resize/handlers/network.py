@@ -41,7 +41,8 @@ from etcd_resize.errors import (
     describe_bug,
 )
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.records import StackDescription, State
+from etcd_resize.model.records import State
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning import vpc
 from etcd_resize.planning.changes import is_recovery_pending

@@ -32,7 +32,7 @@ from etcd_resize.etcd import bolt, releases, snapshot_file
 from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
 from etcd_resize.model.maintenance_operations import CheckSnapshot, PrefixUsageReport, ReportPrefixUsage
-from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
+from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.planning import check_memory
 from etcd_resize.planning.housekeeping import describe_snapshot_mismatch, find_revision_regression
 from etcd_resize.planning.users import (

@@ -18,7 +18,7 @@ from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
 from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
-from etcd_resize.model.records import StackDescription
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.replacement.healing import (
     FAILED_ZONE_CAUSE,

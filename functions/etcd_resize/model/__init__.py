@@ -6,6 +6,6 @@ To follow a resize, start with these modules. Each of the others describes the v
 - ``specs``: what an instance needs to become a member.
 - ``instance_status``: what the agent of an instance reports.
 - ``plan``: the steps of a plan.
-- ``records``: the stored state.
+- ``records``: the stored state and settings.
 - ``serialization``: the conversion of these values to and from JSON.
 """

@@ -21,7 +21,7 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
 )
-from etcd_resize.model.records import KeyspaceSummary
+from etcd_resize.model.snapshots import KeyspaceSummary
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,

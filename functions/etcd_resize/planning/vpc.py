@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.records import parse_stack_name
+from etcd_resize.model.stack_description import parse_stack_name
 
 Ec2Description: TypeAlias = Mapping[str, Any]
 

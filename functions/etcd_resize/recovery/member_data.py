@@ -27,8 +27,9 @@ from etcd_resize.model.instance_status import STAGING_RUNNING, InstanceStatus, S
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
-from etcd_resize.model.records import State, build_cluster_token
+from etcd_resize.model.records import State
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.model.stack_description import build_cluster_token
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.sources import (

@@ -17,8 +17,9 @@ from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
 from etcd_resize.model.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.records import MemberRecord, build_cluster_token, get_member_record_key
+from etcd_resize.model.records import MemberRecord, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
+from etcd_resize.model.stack_description import build_cluster_token
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.records import STALE_STATUS_SECONDS
+from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import StackEvent, is_description_outdated, is_stack_event
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher

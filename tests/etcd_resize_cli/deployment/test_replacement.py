@@ -10,7 +10,8 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.model.records import ReplacementMarkers, StoredSettings
+from etcd_resize.model.records import StoredSettings
+from etcd_resize.model.replacement import ReplacementMarkers
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack

@@ -6,7 +6,8 @@ import pytest
 
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import DesiredMember, Identity
-from etcd_resize.model.records import AutomaticReplacement, ManagedMember, State
+from etcd_resize.model.records import ManagedMember, State
+from etcd_resize.model.replacement import AutomaticReplacement
 from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.risks import (

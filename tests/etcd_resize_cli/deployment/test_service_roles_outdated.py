@@ -12,8 +12,8 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.aws import format_tags
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.roles import OUTDATED_ROLE_PROBLEM

@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.errors import Missing, Problem
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.records import StackDescription
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import find_self_update_problem
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances

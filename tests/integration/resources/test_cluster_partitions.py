@@ -25,7 +25,7 @@ from etcd_resize.handlers import provider
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.records import StackDescription
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning import resize, rules
 from etcd_resize.resources import cluster
 from playground.host.waiting import wait_until

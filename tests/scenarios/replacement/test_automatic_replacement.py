@@ -15,7 +15,8 @@ from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics
 from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.records import RefreshRecord, StackDescription
+from etcd_resize.model.replacement import RefreshRecord
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.refresh import is_in_refresh_window
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX

@@ -15,7 +15,8 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.records import Outage, StackDescription
+from etcd_resize.model.replacement import Outage
+from etcd_resize.model.stack_description import StackDescription
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems

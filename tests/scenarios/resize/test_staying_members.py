@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.records import StackDescription
+from etcd_resize.model.stack_description import StackDescription
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.stack import FakeStack
 

@@ -18,8 +18,8 @@ from etcd_resize.handlers.snapshot_check import verify_newest_snapshot_and_store
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
-from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
 from etcd_resize.planning import check_memory, housekeeping
 from tests.support.fakes.events import STATE_PREFIX

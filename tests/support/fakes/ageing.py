@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.instances import TERMINATED, Ec2Status
-from etcd_resize.model.records import KeyspaceSummary
 from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.snapshots import KeyspaceSummary
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support.checkout.templates import TEMPLATE

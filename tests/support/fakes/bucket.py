@@ -17,17 +17,16 @@ from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
-from etcd_resize.model.records import (
+from etcd_resize.model.records import StoredSettings
+from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.replacement import Outages, RefreshRecord
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
+from etcd_resize.model.snapshots import (
     KeyspaceSummary,
-    Outages,
-    RefreshRecord,
     SnapshotCheckResult,
     SnapshotCopyRecord,
-    StoredSettings,
     StoredSnapshot,
 )
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
-from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 from tests.support.fakes.bucket_views import DocumentView, MemberView, RecordView, StateView

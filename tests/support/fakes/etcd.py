@@ -37,7 +37,7 @@ from etcd_resize.model.membership import (
     parse_host,
 )
 from etcd_resize.model.port_probes import PortProbe, PortProbes
-from etcd_resize.model.records import KeyspaceSummary
+from etcd_resize.model.snapshots import KeyspaceSummary
 from etcd_resize.model.split_brain import choose_reference_probe
 from tests.support.fakes.clock import FakeClock
 

@@ -11,8 +11,8 @@ from typing import Any, cast
 import pytest
 
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.records import parse_stack_name
 from etcd_resize.model.report import HealthReport
+from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.stacks import Stack

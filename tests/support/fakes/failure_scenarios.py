@@ -24,7 +24,7 @@ from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.instance_status import SIGNED_PROTOCOL, InstanceStatus
 from etcd_resize.model.load import ClientLoad, CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
-from etcd_resize.model.records import SnapshotCheckResult
+from etcd_resize.model.snapshots import SnapshotCheckResult
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.named_stack import NamedStack
 from tests.support.fakes.speedups import speed_up_fake_stacks

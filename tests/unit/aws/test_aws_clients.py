@@ -28,19 +28,12 @@ from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswer
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.membership import DesiredMember, Identity
-from etcd_resize.model.records import (
-    LockRecord,
-    ManagedMember,
-    Outage,
-    Outages,
-    RefreshRecord,
-    SnapshotCheckResult,
-    SnapshotCopyRecord,
-    StackDescription,
-    State,
-)
+from etcd_resize.model.records import LockRecord, ManagedMember, State
+from etcd_resize.model.replacement import Outage, Outages, RefreshRecord
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.snapshots import SnapshotCheckResult, SnapshotCopyRecord
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize_cli.cloud.account import Account
 from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 

@@ -21,7 +21,9 @@ from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.replacement import Outages, RefreshRecord
 from etcd_resize.model.serialization import from_dict, json_keys, to_dict
+from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, SnapshotCopyRecord
 from playground.host.tools import ROOT
 from scripts.interface.files import read_archive_files
 
@@ -103,11 +105,11 @@ SERIALIZED_TYPES = {
     records.State: "model/records.py:State",
     records.StoredSettings: "model/records.py:KeptSettings",
     records.MemberRecord: "model/records.py:MemberRecord",
-    records.SnapshotCheckResult: "model/records.py:Checked",
-    records.SnapshotCopyRecord: "model/records.py:Copied",
-    records.KeyspaceSummary: "model/records.py:Contents",
-    records.Outages: "model/records.py:Outages",
-    records.RefreshRecord: "model/records.py:Refresh",
+    SnapshotCheckResult: "model/records.py:Checked",
+    SnapshotCopyRecord: "model/records.py:Copied",
+    KeyspaceSummary: "model/records.py:Contents",
+    Outages: "model/records.py:Outages",
+    RefreshRecord: "model/records.py:Refresh",
     ClientRegistry: "model/issued.py:Clients",
     membership.ClusterExamination: "model/membership.py:Examined",
     membership.Credentials: "model/membership.py:Credentials",

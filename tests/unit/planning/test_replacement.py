@@ -12,13 +12,13 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.maintenance.healing import build_replacement_parameters
-from etcd_resize.model.records import (
+from etcd_resize.model.replacement import (
     MEMBER_NUMBERS,
     OPPOSITE_MARKER,
     AutomaticReplacement,
     ReplacementMarkers,
-    StackDescription,
 )
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.markers import (
     compute_next_markers,
     format_replace_all_output,

@@ -22,14 +22,10 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
-from etcd_resize.model.records import (
-    ManagedMember,
-    SnapshotCheckResult,
-    SnapshotCopyRecord,
-    StackDescription,
-    State,
-)
+from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.report import ReportedMember
+from etcd_resize.model.snapshots import SnapshotCheckResult, SnapshotCopyRecord
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.comparison import Comparison
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_evidence

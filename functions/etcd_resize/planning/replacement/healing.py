@@ -22,11 +22,8 @@ from etcd_resize.model.plan import (
     Step,
     Wait,
 )
-from etcd_resize.model.records import (
-    Outage,
-    Outages,
-    StackDescription,
-)
+from etcd_resize.model.replacement import Outage, Outages
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import (
     find_self_update_problem,
     wait_if_members_diverged,

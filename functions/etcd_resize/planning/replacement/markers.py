@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from etcd_resize.model.records import (
+from etcd_resize.model.replacement import (
     AUTOMATIC_REPLACEMENT_PARAMETER,
     MEMBER_NUMBERS,
     OPPOSITE_MARKER,

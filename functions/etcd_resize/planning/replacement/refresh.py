@@ -21,11 +21,9 @@ from etcd_resize.model.plan import (
     ReplaceAllMembers,
     Wait,
 )
-from etcd_resize.model.records import (
-    ManagedMember,
-    RefreshRecord,
-    StackDescription,
-)
+from etcd_resize.model.records import ManagedMember
+from etcd_resize.model.replacement import RefreshRecord
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
     find_self_update_problem,

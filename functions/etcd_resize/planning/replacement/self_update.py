@@ -9,9 +9,7 @@ from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.plan import (
     Wait,
 )
-from etcd_resize.model.records import (
-    StackDescription,
-)
+from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.model.stack_status import Phase
 
 DIVERGED_CAUSE = "diverged"

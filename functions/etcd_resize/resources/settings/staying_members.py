@@ -12,13 +12,9 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import Refuse, Wait
-from etcd_resize.model.records import (
-    STALE_STATUS_SECONDS,
-    StackDescription,
-    State,
-    StoredSettings,
-)
+from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.report import MemberFigures, StoredMember
+from etcd_resize.model.stack_description import STALE_STATUS_SECONDS, StackDescription
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures

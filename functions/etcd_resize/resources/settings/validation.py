@@ -24,11 +24,8 @@ from etcd_resize.etcd.options import check_version_has_options
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.records import (
-    State,
-    StoredSettings,
-    parse_stack_name,
-)
+from etcd_resize.model.records import State, StoredSettings
+from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.rules import (
     RESTORE_FROM_OFF,

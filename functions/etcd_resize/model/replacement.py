@@ -1,0 +1,102 @@
+"""Define the requests to replace members, and the stored records from which automatic replacements are planned."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_resize.model.serialization import json_keys
+
+MEMBER_NUMBERS = range(1, 8)
+"""The numbers that the members of a stack can have."""
+OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
+"""The two replacement markers. A member and its replacement have opposite ones."""
+AUTOMATIC_REPLACEMENT_PARAMETER = "AutomaticReplacement"
+"""The stack parameter that the stack itself and ``etcd-resize`` change in order to replace members."""
+_ALL_MEMBERS = "all"
+
+
+@json_keys(parameter_values="asked", last_automatic_number="automatic")
+@dataclass(frozen=True)
+class ReplacementMarkers:
+    """The replacement markers of members 1 to 7. The fields are empty if the markers are unknown.
+
+    Only the replacement planner computes new markers.
+    """
+
+    current: tuple[str, ...] = ()
+    """The marker of each member, ``blue`` or ``green``. Changing a marker replaces the member."""
+    parameter_values: tuple[str, ...] = ()
+    """For each member, the values that the parameters ``Members`` and ``Replace<number>`` had when ``current`` was
+    computed."""
+    last_automatic_number: int = 0
+    """The sequence number of the last ``AutomaticReplacement``."""
+
+
+NO_MARKERS = ReplacementMarkers()
+
+
+@dataclass(frozen=True)
+class AutomaticReplacement:
+    """A request by the stack or by ``etcd-resize`` to replace members."""
+
+    number: int = 0
+    """The sequence number, which is higher than that of every earlier replacement."""
+    members: tuple[int, ...] = ()
+    """The numbers of the members to replace. An empty tuple means all members."""
+
+    @classmethod
+    def parse(cls, text: str) -> AutomaticReplacement:
+        """Parse a value of the stack parameter ``AutomaticReplacement``, such as ``4-1,3`` or ``5-all``.
+
+        The sequence number comes before the hyphen, and the numbers of the members follow it. An empty string
+        requests no replacement.
+        """
+        number, _, members = text.partition("-")
+        return cls(
+            int(number or 0), () if members in {"", _ALL_MEMBERS} else tuple(map(int, members.split(",")))
+        )
+
+    def __str__(self) -> str:
+        return f"{self.number}-{','.join(map(str, self.members)) or _ALL_MEMBERS}"
+
+
+@json_keys(started_at="since", restart_attempted="revived")
+@dataclass(frozen=True)
+class Outage:
+    """The outage of one unhealthy member of this stack."""
+
+    instance: str
+    started_at: float
+    """The start of the outage, in seconds since the epoch."""
+    restart_attempted: bool = False
+    """Whether the instance has been started or rebooted during this outage. That is attempted only once."""
+    no_capacity_at: float = 0.0
+    """The time at which EC2 had no capacity for the last start, in seconds since the epoch, or 0. Such a start is
+    repeated."""
+
+
+@json_keys(observed_at="seen")
+@dataclass(frozen=True)
+class Outages:
+    """All outages at the time of the last observation."""
+
+    members: tuple[Outage, ...] = ()
+    observed_at: float = 0.0
+    """The time of the last observation, in seconds since the epoch."""
+
+
+@json_keys(started_at="at", failed_images="failed")
+@dataclass(frozen=True)
+class RefreshRecord:
+    """The last refresh, in which the stack replaced all its members automatically. It is empty before the first."""
+
+    image: str = ""
+    """The image that the new members were supposed to get."""
+    started_at: float = 0.0
+    """The start of the refresh, in seconds since the epoch."""
+    instances: tuple[str, ...] = ()
+    """The instances that were supposed to be replaced."""
+    failed_images: tuple[str, ...] = ()
+    """The images of earlier refreshes that did not replace all members."""
+    release: str = ""
+    """The etcd release that the new members were supposed to get, or empty if the settings pin the release."""
