@@ -15,7 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import format_aws_error
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.maintenance_operations import TakeSnapshot
+from etcd_resize.model.maintenance_operations import CreateSnapshot
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
@@ -245,7 +245,7 @@ def take_trial_snapshot(account: Account, stack: Stack) -> str:
     Return the error message, or an empty string on success.
     """
     try:
-        send_request(account, stack, TakeSnapshot())
+        send_request(account, stack, CreateSnapshot())
     except CommandError as error:
         return f"{error}. Run etcd-resize status"
     return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from etcd_resize.model.maintenance_operations import CheckSnapshot, TakeSnapshot
+from etcd_resize.model.maintenance_operations import CheckSnapshot, CreateSnapshot
 from etcd_resize_cli.cloud import snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty, send_request
@@ -32,7 +32,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
     with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
-        response = send_request(account, stack, TakeSnapshot())
+        response = send_request(account, stack, CreateSnapshot())
     print(response.get("Snapshot") or response["Nothing"])
     if arguments.check:
         check_result = send_request(account, stack, CheckSnapshot())

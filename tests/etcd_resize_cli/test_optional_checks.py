@@ -11,7 +11,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError
 
-from etcd_resize.model.maintenance_operations import ListUsers, TakeSnapshot
+from etcd_resize.model.maintenance_operations import CreateSnapshot, ListUsers
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud import denials, invocations
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -151,7 +151,7 @@ def test_checks_that_protect_data_still_refuse(monkeypatch: pytest.MonkeyPatch, 
         (lambda: invocations.send_request(Mock(), STACK, ListUsers()), 3),
         (lambda: invocations.fetch_health_report(Mock(), STACK, test_write=True), 1),
         (lambda: invocations.fetch_health_report(Mock(), Stack("of-release-0-4", "id", "", {}, {})), 1),
-        (lambda: invocations.send_request(Mock(), STACK, TakeSnapshot()), 1),
+        (lambda: invocations.send_request(Mock(), STACK, CreateSnapshot()), 1),
     ],
     ids=["health", "users", "health-with-write", "health-of-0.4", "snapshot"],
 )

@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_resize.certificates import importing
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.cloudformation.request import parse_setting
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
@@ -29,13 +29,13 @@ def _get_adopted_location(properties: Mapping[str, str]) -> str:
     )
 
 
-def is_import_pending(stack: Stack) -> bool:
+def is_import_pending(stack: ManagedStack) -> bool:
     """Return whether the settings that are being validated end the use of the CA in the user's object."""
     previous_location = _get_adopted_location(dict(stack.stored_settings.previous_properties))
     return bool(previous_location and not stack.settings.endpoints and stack.state.members)
 
 
-def select_and_verify_authority(stack: Stack, state: State) -> None:
+def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
     """Select the CA with which new settings are validated, and raise Refused if the members might not trust it.
 
     Call this before the stack connects to etcd, because connecting replaces the functions' certificate if the CA
@@ -85,7 +85,7 @@ def _check_location_change(before: Mapping[str, str], after: Mapping[str, str], 
 
 
 def _check_members_use_authority(
-    stack: Stack, state: State, authority: CertificateAuthority, location: str
+    stack: ManagedStack, state: State, authority: CertificateAuthority, location: str
 ) -> None:
     """Raise Refused unless this CA has signed the certificates that the members' agents report."""
     statuses = stack.services.proxy.get_instance_statuses(managed.identity for managed in state.members)
@@ -102,13 +102,13 @@ def _check_members_use_authority(
         )
 
 
-def import_authority_if_pending(stack: Stack) -> None:
+def import_authority_if_pending(stack: ManagedStack) -> None:
     """Copy the verified CA into the stack's bucket if this update imports it. Call this after all checks."""
     if stack.authority and is_import_pending(stack):
         importing.import_adopted_authority(stack.authority)
 
 
-def build_shared_ca_warning(stack: Stack) -> str:
+def build_shared_ca_warning(stack: ManagedStack) -> str:
     """Return a warning if this deployment makes a CA of the user the stack's own, or else an empty string."""
     if not stack.authority:
         return ""
@@ -119,7 +119,7 @@ def build_shared_ca_warning(stack: Stack) -> str:
     return SHARED_CA_WARNING if is_imported else ""
 
 
-def backfill_peer_name_checks(stack: Stack) -> None:
+def backfill_peer_name_checks(stack: ManagedStack) -> None:
     """Record that the members with which release 0.7 or earlier has joined a cluster accept peers of any name.
 
     After the import, nothing else distinguishes them from members that check the name. The lock must be held.

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import MalformedRecord, Refused, Retryable
 from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import TERMINATED
@@ -18,7 +18,7 @@ from etcd_resize.planning.health.comparison import Comparison, ComparisonInput, 
 logger = logging.getLogger(__name__)
 
 
-def compare_and_confirm(stack: Stack, observed: ComparisonInput) -> Comparison:
+def compare_and_confirm(stack: ManagedStack, observed: ComparisonInput) -> Comparison:
     """Compare the members, and confirm the results that need further evidence. Without differences, this does no I/O.
 
     The members answer at slightly different times. One is therefore ahead only if it still is when the cluster is
@@ -34,7 +34,7 @@ def compare_and_confirm(stack: Stack, observed: ComparisonInput) -> Comparison:
     return comparison
 
 
-def _find_terminated_instances(stack: Stack, observed: ComparisonInput) -> Iterator[str]:
+def _find_terminated_instances(stack: ManagedStack, observed: ComparisonInput) -> Iterator[str]:
     """Yield the instances of diverged members that EC2 reports as terminated, so that their data no longer exists."""
     diverged = {divergence.instance for divergence in observed.earlier}
     for managed in observed.state.members:
@@ -49,7 +49,7 @@ def _find_terminated_instances(stack: Stack, observed: ComparisonInput) -> Itera
                 logger.warning("the state of %s is unknown: %s", managed.instance, error)
 
 
-def find_divergences(stack: Stack, state: State, view: ClusterView | None) -> tuple[Divergence, ...]:
+def find_divergences(stack: ManagedStack, state: State, view: ClusterView | None) -> tuple[Divergence, ...]:
     """Return the members that may have writes which the cluster lacks. If all members serve, this does no I/O."""
     observed = ComparisonInput(state, view)
     suspects = [

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Collection
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import (
@@ -77,7 +77,7 @@ def _warn_about_alarm(member_id: int, reason: str) -> None:
     )
 
 
-def delete_stack_keys(stack: Stack) -> None:
+def delete_stack_keys(stack: ManagedStack) -> None:
     """Delete the keys that the stack has written to an existing cluster, after its last member has left."""
     tls = stack.settings.tls_settings
     # A stack without a CA of its own shares the revocation list with the stack that has created the cluster.

@@ -15,7 +15,7 @@ from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import (
@@ -47,7 +47,7 @@ from etcd_resize.planning.rules import Progress
 logger = logging.getLogger(__name__)
 
 
-def find_drainable_instances(stack: Stack, members: Iterable[Member]) -> dict[int, Identity]:
+def find_drainable_instances(stack: ManagedStack, members: Iterable[Member]) -> dict[int, Identity]:
     """Find out which members' instances support a graceful etcd shutdown, and return them by member ID.
 
     Only the stack's own instances are asked. Instances from older releases of etcd-resize do not know the drain
@@ -90,7 +90,7 @@ UNPROTECT_TIMEOUT_SECONDS = 40.0
 class StepExecutor:
     """Applies the steps of a plan on behalf of one event that holds the lock."""
 
-    stack: Stack
+    stack: ManagedStack
     """The stack, whose lock must already be acquired."""
     request: Request
     deadline: float

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from etcd_resize.certificates import issuing
 from etcd_resize.cloudformation.member_spec import choose_etcd_source, collect_user_configuration
 from etcd_resize.cloudformation.request import Settings, changes_settings
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.instance.userdata import RENDERERS
@@ -31,7 +31,7 @@ _LOGIN_PARAMETERS = ("ClientCertAuth", "EtcdUser", "EtcdPasswordSecret")
 
 
 @contextmanager
-def add_join_obstacles_to_refusal(stack: Stack, state: State) -> Iterator[None]:
+def add_join_obstacles_to_refusal(stack: ManagedStack, state: State) -> Iterator[None]:
     """Extend a refusal of a first join with all other obstacles, so that one more deployment is enough."""
     try:
         yield
@@ -56,7 +56,7 @@ def add_join_obstacles_to_refusal(stack: Stack, state: State) -> Iterator[None]:
         ) from refusal
 
 
-def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> list[str]:
+def examine_existing_members(stack: ManagedStack, state: State, view: ClusterView) -> list[str]:
     """Compare the stack's settings with the members of the cluster that it joins, and return the warnings.
 
     Raises CannotJoin if a first join would do harm. A stack that has already joined only gets warnings, because it
@@ -86,7 +86,7 @@ def examine_existing_members(stack: Stack, state: State, view: ClusterView) -> l
     return [*map(str, (*obstacles, *decisions.find_join_warnings(settings, probes), unreadable))]
 
 
-def check_upgrade_keeps_login(stack: Stack, state: State, view: ClusterView) -> None:
+def check_upgrade_keeps_login(stack: ManagedStack, state: State, view: ClusterView) -> None:
     """Raise Refused if an update of an adopted cluster selects etcd 3.5, which would reject the functions' tokens.
 
     A learner issues no tokens, so the functions could not observe the first new member. An update that keeps the
@@ -109,7 +109,7 @@ def check_upgrade_keeps_login(stack: Stack, state: State, view: ClusterView) -> 
         )
 
 
-def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:
+def check_logins_without_client_cert_auth(stack: ManagedStack, state: State) -> str:
     """Raise Refused if ``ClientCertAuth=off`` would lock out the functions, or a client that the stack knows.
 
     Otherwise, return a warning about other clients, or an empty string. The password is tested separately, because
@@ -139,7 +139,7 @@ def check_logins_without_client_cert_auth(stack: Stack, state: State) -> str:
 
 
 def _find_obstacles(
-    stack: Stack, view: ClusterView, members: Sequence[Member], probes: PortProbes
+    stack: ManagedStack, view: ClusterView, members: Sequence[Member], probes: PortProbes
 ) -> list[Problem]:
     """Return all reasons against a first join. ``members`` are the members outside the stack."""
     obstacles = [
@@ -169,7 +169,7 @@ def _find_name_conflict(settings: Settings, members: Sequence[Member]) -> Proble
     return decisions.find_name_conflict(names, members)
 
 
-def _predict_new_etcd(stack: Stack, cluster_version: str) -> join_version.NewEtcd | None:
+def _predict_new_etcd(stack: ManagedStack, cluster_version: str) -> join_version.NewEtcd | None:
     """Return the etcd that new members will run, or None if no release can be chosen for them yet.
 
     In the latter case, the settings are refused later, unless a release of the cluster's version is found on GitHub.
@@ -191,7 +191,7 @@ def _predict_new_etcd(stack: Stack, cluster_version: str) -> join_version.NewEtc
 
 
 def _find_version_obstacle(
-    stack: Stack, new: join_version.NewEtcd, view: ClusterView, probes: PortProbes
+    stack: ManagedStack, new: join_version.NewEtcd, view: ClusterView, probes: PortProbes
 ) -> Problem | None:
     """Return a problem if the version of new members would break logins, or would upgrade the cluster unasked."""
     versions = [member.health.version for member in view.members]
@@ -211,7 +211,7 @@ def _find_version_obstacle(
     return None
 
 
-def _describe_matching_parameter(stack: Stack, cluster_version: str) -> str:
+def _describe_matching_parameter(stack: ManagedStack, cluster_version: str) -> str:
     """Describe the parameter that gives new members the cluster's minor version, with a checksum if it needs one."""
     settings, release = stack.settings, join_version.choose_matching_release(cluster_version)
     if settings.release or settings.image:
@@ -234,7 +234,7 @@ def _summarize_settings(settings: Settings) -> decisions.NewMemberSettings:
     )
 
 
-def _probe_ports(stack: Stack, state: State, members: Sequence[Member]) -> PortProbes:
+def _probe_ports(stack: ManagedStack, state: State, members: Sequence[Member]) -> PortProbes:
     """Probe the healthy voters among ``members``. Before the first join, ExistingEndpoints is probed, too."""
 
     def select_urls(urls: Iterable[str]) -> list[str]:

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.console import shows_denied_download
@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 class LearnerDiagnosis:
     """Examines a learner that takes long to catch up, with the same evidence as the health report."""
 
-    def __init__(self, stack: Stack, gateway: Gateway) -> None:
+    def __init__(self, stack: ManagedStack, gateway: Gateway) -> None:
         self._stack, self._gateway, self._clock = stack, gateway, stack.services.clock
         self._history = HealthHistory()
         self._examined_at: dict[int, float] = {}
@@ -104,7 +104,7 @@ class ResizeObserver:
 
     def __init__(
         self,
-        stack: Stack,
+        stack: ManagedStack,
         gateway: Gateway,
         desired_members: Sequence[DesiredMember],
         statuses: dict[Identity, InstanceStatus],

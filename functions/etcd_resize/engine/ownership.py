@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State, StoredSettings
@@ -15,7 +15,7 @@ _CLEAR_REMEDY = 'set ExistingEndpoints=""'
 
 
 def check_existing_endpoints_are_other_voters(
-    stack: Stack, state: State, previous: StoredSettings | None
+    stack: ManagedStack, state: State, previous: StoredSettings | None
 ) -> None:
     """Raise Refused if a stack that owns its cluster gets ``ExistingEndpoints`` that are not voters of that cluster.
 
@@ -28,7 +28,7 @@ def check_existing_endpoints_are_other_voters(
     if not (stack.settings.endpoints and state.members and previous):
         return
     before = parse_stored_settings(dict(previous.properties), previous.documents)
-    verifier = Stack(
+    verifier = ManagedStack(
         stack.services, stack.prefix, replace(stack.settings, endpoints=(), tls_settings=before.tls_settings)
     )
     if before.endpoints:
@@ -52,7 +52,7 @@ def check_existing_endpoints_are_other_voters(
         )
 
 
-def format_disowned_cluster_warning(stack: Stack, state: State, view: ClusterView) -> str:
+def format_disowned_cluster_warning(stack: ManagedStack, state: State, view: ClusterView) -> str:
     """Return a warning if the stack keeps ``ExistingEndpoints`` without any other members, or an empty string."""
     if not stack.settings.endpoints or not all(member.hosts & state.addresses for member in view.members):
         return ""

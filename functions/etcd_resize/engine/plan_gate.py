@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Self
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Retryable, before_disruption
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.gate import Gate, LockHeld
@@ -28,7 +28,7 @@ class PlanGate:
 
     def __init__(
         self,
-        stack: Stack,
+        stack: ManagedStack,
         gateway: Gateway,
         holder: str,
         *,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Unanswered
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.proxy_client import Gateway
@@ -21,7 +21,7 @@ SNAPSHOT_POLL_INTERVAL_SECONDS = 5.0
 
 
 def take_snapshot(
-    stack: Stack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
+    stack: ManagedStack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
 ) -> str:
     """Store a snapshot of the member ``source`` in the bucket, and return its URI.
 
@@ -45,7 +45,7 @@ def take_snapshot(
     return uri
 
 
-def _check_snapshot_cannot_crash_member(stack: Stack, source: Member) -> None:
+def _check_snapshot_cannot_crash_member(stack: ManagedStack, source: Member) -> None:
     """Raise Refused if the member's database file was deleted, and its version of etcd cannot send such a file.
 
     The request can make that etcd panic, which would destroy the data that it still has.

@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import DENIAL_REMEDY, REPAIR_COMMAND, Forbidden, Refused, Retryable
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.plan import ProtectInstance
@@ -63,7 +63,7 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
         raise Refused(text, f"{first_step}, then run {REPAIR_COMMAND}") from cause
 
 
-def _is_out_of_reach_of_cleanup(stack: Stack, managed: ManagedMember) -> bool:
+def _is_out_of_reach_of_cleanup(stack: ManagedStack, managed: ManagedMember) -> bool:
     """Return whether EC2 shows an instance, whose protection it has refused to set, as terminated or as protected.
 
     EC2 still shows a protection for a while after it was lifted, so the stored state must record it, too.

@@ -87,7 +87,7 @@ class ProxyClient:
         return dict(zip(targets, statuses, strict=True))
 
     def send_command(self, identity: Identity, text: str) -> None:
-        """Send a command to the agent of an instance. With TLS, ``Stack.sign_agent_command`` must have signed it."""
+        """Send a command to the agent of an instance. With TLS, ``sign_agent_command`` must have signed it."""
         self._call(operations.SendCommand(identity, text))
 
     def request_challenge(self, identity: Identity) -> str:
@@ -288,12 +288,12 @@ class Gateway:
 
     def add_learner(self, peer_url: str) -> None:
         """Add a learner with this peer URL to the cluster."""
-        self._call(operations.AddLearner(peer_url))
+        self._call(operations.AddMemberAsLearner(peer_url))
 
     def promote(self, member: Member) -> None:
         """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
         try:
-            self._call(operations.Promote(member, self._required_index_by_learner.get(member.id, 0)))
+            self._call(operations.PromoteLearner(member, self._required_index_by_learner.get(member.id, 0)))
         except LearnerBehind as error:
             self._required_index_by_learner[member.id] = error.required_index
             raise
@@ -318,11 +318,11 @@ class Gateway:
 
         This waits until the member stops responding. Its instance then restarts etcd.
         """
-        self._call(operations.Drain(member, identity))
+        self._call(operations.DrainMember(member, identity))
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Transfer the leadership from ``leader`` to ``target``."""
-        self._call(operations.MoveLeader(leader, target))
+        self._call(operations.TransferLeadership(leader, target))
 
     def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
         """Disarm every alarm of this kind, including the alarms of members that have left."""
@@ -350,7 +350,7 @@ class Gateway:
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of a member. The member does not respond until that has finished."""
-        self._call(operations.Defragment(member))
+        self._call(operations.DefragmentMember(member))
 
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
         """Stream a snapshot of ``source`` into the bucket, and return its URI.

@@ -199,11 +199,11 @@ class Publish(EtcdChange[None], wire_name="publish"):
     text: str
 
 
-class AddLearner(EtcdChange[None], wire_name="add_learner"):
+class AddMemberAsLearner(EtcdChange[None], wire_name="add_learner"):
     peer_url: str
 
 
-class Promote(EtcdChange[None], wire_name="promote"):
+class PromoteLearner(EtcdChange[None], wire_name="promote"):
     member: Member
     required_index: int = 0
     """Release 0.7 rejects this argument, but never returns an index either."""
@@ -216,12 +216,12 @@ class Remove(EtcdChange[None], wire_name="remove"):
 
 
 @json_keys(identity="drain")
-class Drain(EtcdChange[None], wire_name="drain"):
+class DrainMember(EtcdChange[None], wire_name="drain"):
     member: Member
     identity: Identity
 
 
-class MoveLeader(EtcdChange[None], wire_name="move_leader"):
+class TransferLeadership(EtcdChange[None], wire_name="move_leader"):
     leader: Member
     target: Member
 
@@ -239,7 +239,7 @@ class Compact(EtcdChange[int], wire_name="compact"):
     timeout = DEFRAGMENT_TIMEOUT_SECONDS
 
 
-class Defragment(EtcdChange[None], wire_name="defragment"):
+class DefragmentMember(EtcdChange[None], wire_name="defragment"):
     timeout = DEFRAGMENT_TIMEOUT_SECONDS
     member: Member
 

@@ -406,7 +406,7 @@ class _Invocation:
             request.client_urls, request.peer_urls, credentials, request.peer_credentials, user
         )
 
-    def promote_learner(self, request: operations.Promote) -> None:
+    def promote_learner(self, request: operations.PromoteLearner) -> None:
         """Promote a learner. The deadline and the quorum are checked both before and after the wait for it."""
 
         def check_preconditions() -> None:
@@ -439,7 +439,7 @@ class _Invocation:
             # If etcd exits before it learns of its removal, the instance restarts it.
             self._wait_until_true_or_timeout(has_ended)
 
-    def drain_member(self, request: operations.Drain) -> None:
+    def drain_member(self, request: operations.DrainMember) -> None:
         """Shut a member's etcd down gracefully. Raises Retryable if that is not safe now."""
         member = request.member
         with before_disruption():
@@ -518,11 +518,11 @@ ROUTES: Mapping[str, Route[_Invocation]] = index_routes(
     ),
     operations.DeleteKey.route_to(lambda call, request: call.prepare_etcd().delete_key(request.key)),
     operations.Publish.route_to(lambda call, request: call.prepare_etcd().publish(request.key, request.text)),
-    operations.AddLearner.route_to(lambda call, request: call.prepare_etcd().add_learner(request.peer_url)),
-    operations.Promote.route_to(_Invocation.promote_learner),
+    operations.AddMemberAsLearner.route_to(lambda call, request: call.prepare_etcd().add_learner(request.peer_url)),
+    operations.PromoteLearner.route_to(_Invocation.promote_learner),
     operations.Remove.route_to(_Invocation.remove_member),
-    operations.Drain.route_to(_Invocation.drain_member),
-    operations.MoveLeader.route_to(
+    operations.DrainMember.route_to(_Invocation.drain_member),
+    operations.TransferLeadership.route_to(
         lambda call, request: call.prepare_etcd().move_leader(request.leader, request.target)
     ),
     operations.Disarm.route_to(lambda call, request: call.prepare_etcd().disarm(request.alarm)),
@@ -530,7 +530,7 @@ ROUTES: Mapping[str, Route[_Invocation]] = index_routes(
         lambda call, request: call.prepare_etcd().disarm_nospace_of_member(request.member_id)
     ),
     operations.Compact.route_to(lambda call, _: call.prepare_etcd().compact()),
-    operations.Defragment.route_to(lambda call, request: call.prepare_etcd().defragment(request.member)),
+    operations.DefragmentMember.route_to(lambda call, request: call.prepare_etcd().defragment(request.member)),
     operations.StoreSnapshot.route_to(
         lambda call, request: stream_snapshot_to_bucket(call.prepare_etcd(), call.proxy.upload_snapshot, request)
     ),

@@ -23,7 +23,7 @@ from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.issuing import read_certificate_expiries
 from etcd_resize.engine import new_members
 from etcd_resize.engine.services import create_services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
@@ -52,7 +52,7 @@ from etcd_resize.model.text import format_command, protect_operand
 
 
 def check_cluster_health(
-    stack: Stack,
+    stack: ManagedStack,
     max_snapshot_age: float | None = None,
     max_check_age: float | None = None,
     *,
@@ -113,7 +113,7 @@ def check_cluster_health(
     return build_report(name_check.finish(_add_ami_details(stack, observed)))
 
 
-def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
+def _suggest_command_to_fix_login(problem: Problem, stack: ManagedStack) -> str:
     """Return the etcdctl command that an operator can run when etcd rejects the Lambda functions' login.
 
     The result is empty if the stack has neither TLS nor EtcdUser, because the operator must first choose a user for
@@ -128,7 +128,7 @@ def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
     return create if stack.settings.tls_settings else ""
 
 
-def _add_stack_description(stack: Stack, observed: Observations) -> Observations:
+def _add_stack_description(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the stack's description, and its parameter ClusterSize unless the stack is changing or has failed.
 
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
@@ -141,13 +141,13 @@ def _add_stack_description(stack: Stack, observed: Observations) -> Observations
     return replace(observed, deployed=deployed, size=size)
 
 
-def _add_newest_snapshot(stack: Stack, observed: Observations) -> Observations:
+def _add_newest_snapshot(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the time and the URI of the newest snapshot, if there is one."""
     snapshot = stack.services.snapshots.find_newest_snapshot(stack.cluster)
     return replace(observed, snapshot_at=snapshot[0], snapshot=snapshot[1]) if snapshot else observed
 
 
-def _add_last_snapshot_check(stack: Stack, observed: Observations) -> Observations:
+def _add_last_snapshot_check(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the result of the last check of a snapshot, if snapshots are checked.
 
     A deleted result may have been a failure, so it is treated as a check that is too old.
@@ -162,7 +162,7 @@ def _add_last_snapshot_check(stack: Stack, observed: Observations) -> Observatio
         return replace(observed, last_check=SnapshotCheckResult(0.0, ""))
 
 
-def _add_offsite_copy_status(stack: Stack, observed: Observations) -> Observations:
+def _add_offsite_copy_status(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the status of the newest copy of a snapshot, if the stack makes copies."""
     if not (bucket := stack.settings.copy_bucket):
         return observed
@@ -171,7 +171,7 @@ def _add_offsite_copy_status(stack: Stack, observed: Observations) -> Observatio
     )
 
 
-def _add_function_certificate_expiry(stack: Stack, observed: Observations) -> Observations:
+def _add_function_certificate_expiry(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the expiry of the certificate that the functions present to the members, and that of its CAs."""
     expiry, ca_expiry = read_certificate_expiries(stack.services.key_store, stack.cluster)
     observed = replace(observed, certificate_expiry=expiry)
@@ -182,7 +182,7 @@ def _add_function_certificate_expiry(stack: Stack, observed: Observations) -> Ob
     return replace(observed, ca_expiry=ca_expiry)
 
 
-def _add_dns_problem(stack: Stack, observed: Observations) -> Observations:
+def _add_dns_problem(stack: ManagedStack, observed: Observations) -> Observations:
     """Add the reason why the last publication of the DNS records has failed, if the stack has any."""
     if not observed.state.dns_names:
         return observed
@@ -200,7 +200,7 @@ _OPTIONAL_READS = {
 """The reads that only inform. If one fails, the report says that its topic is unknown."""
 
 
-def _read_client_registry_or_problem(stack: Stack) -> ClientRegistry | Problem:
+def _read_client_registry_or_problem(stack: ManagedStack) -> ClientRegistry | Problem:
     """Read the registry of client certificates from S3, or return a ``Problem`` if it is deleted or unreadable."""
     try:
         return stack.services.state_store.read_client_certificate_registry(stack.prefix)
@@ -210,7 +210,7 @@ def _read_client_registry_or_problem(stack: Stack) -> ClientRegistry | Problem:
         return Problem("unknown", f"the state of the client certificates is unknown ({error.problem.text})")
 
 
-def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
+def _add_ami_details(stack: ManagedStack, observed: Observations) -> Observations:
     """Return a copy of the observations with the newest AMI, and the creation time of each AMI in use.
 
     If the lookup fails, the problem is recorded, and the report is made without those details.
@@ -240,7 +240,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     the report. Raises Refused if the stored state cannot be read.
     """
     read_only = isinstance(event, Mapping) and event.get("action") == ReadHealthReport.wire_name
-    stack = Stack(create_services(), os.environ["STATE_PREFIX"])
+    stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])
     max_snapshot_age = compute_max_snapshot_age(
         os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"])
     )
@@ -281,7 +281,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     return serialize_report(report)
 
 
-def _is_stack_being_created(stack: Stack) -> bool:
+def _is_stack_being_created(stack: ManagedStack) -> bool:
     """Return whether CloudFormation is still creating the stack, or is rolling its creation back.
 
     Only then may a heartbeat be sent. A complete stack whose stored state has no cluster must fire an alarm.

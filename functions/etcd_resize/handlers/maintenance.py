@@ -14,7 +14,7 @@ from typing import Any
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import create_services, get_time_budget
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
@@ -31,7 +31,7 @@ from etcd_resize.planning.recovery.sources import check_is_current_cluster
 logger = logging.getLogger(__name__)
 
 
-def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[str, Any]:
+def run_maintenance_action(stack: ManagedStack, event: object, budget: float) -> dict[str, Any]:
     """Run the maintenance action that the event names, such as a snapshot, and return its result.
 
     The event has the form ``{"action": …}``, and ``budget`` is the number of seconds that are left. Nothing is run
@@ -94,7 +94,7 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
 
 
 ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
-    operations.TakeSnapshot.route_to(lambda context, _: take_snapshot_and_copy_offsite(context)),
+    operations.CreateSnapshot.route_to(lambda context, _: take_snapshot_and_copy_offsite(context)),
     operations.DefragmentAll.route_to(lambda context, _: defragment_all(context)),
     operations.CompactAndDefragment.route_to(lambda context, _: compact_and_defragment(context)),
     operations.AutoDefragment.route_to(lambda context, _: auto_defragment(context)),
@@ -117,5 +117,5 @@ ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Run the maintenance action that the Lambda event names, such as ``{"action": "snapshot"}``."""
     return run_maintenance_action(
-        Stack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context)
+        ManagedStack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context)
     )

@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 
 from etcd_resize.engine.etcd_archive import download_etcd_archive_preferring_mirror
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Problem, Refused, Retryable
 from etcd_resize.etcd import bolt, releases, snapshot_file
 from etcd_resize.instance import userdata
@@ -95,7 +95,7 @@ class Limits:
             raise self.build_limit_exceeded_error("time")
 
 
-def verify_newest_snapshot_and_store_result(stack: Stack, budget: float, memory_mb: int) -> Attributes:
+def verify_newest_snapshot_and_store_result(stack: ManagedStack, budget: float, memory_mb: int) -> Attributes:
     """Check the newest snapshot, and store the result for the health report.
 
     ``budget`` is the number of seconds that are left. Raises Refused if the snapshot is bad or could not be
@@ -128,7 +128,7 @@ def verify_newest_snapshot_and_store_result(stack: Stack, budget: float, memory_
     return {"Checked": snapshot.uri, "Keys": str(result.keys), "Seconds": str(seconds)}
 
 
-def _verify_no_revision_regression(stack: Stack) -> None:
+def _verify_no_revision_regression(stack: ManagedStack) -> None:
     """Raise BadSnapshot if an older snapshot has a higher revision than the newest one."""
     if older_snapshot := find_revision_regression(stack.services.snapshots.list_snapshot_uris(stack.cluster)):
         raise BadSnapshot(
@@ -137,7 +137,7 @@ def _verify_no_revision_regression(stack: Stack) -> None:
         )
 
 
-def _download_and_verify_snapshot(stack: Stack, stored: StoredSnapshot, limits: Limits) -> int:
+def _download_and_verify_snapshot(stack: ManagedStack, stored: StoredSnapshot, limits: Limits) -> int:
     """Download a snapshot into a temporary folder, verify it, and return its number of keys."""
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         path = Path(folder, "snapshot.db")
@@ -156,7 +156,7 @@ def _check_disk_space(folder: Path, size: int) -> None:
         raise Refused.from_problem(Problem("snapshot", text, remedy, _DISABLE_CHECK_COMMAND))
 
 
-def _install_etcdutl(stack: Stack, version: str, folder: Path) -> Path:
+def _install_etcdutl(stack: ManagedStack, version: str, folder: Path) -> Path:
     """Unpack an etcdutl that can read the snapshots of etcd ``version`` into ``folder``, and return its path."""
     settings = stack.fetch_settings_with_latest_etcd_releases(version)
     release = releases.choose_release_for_snapshot(
@@ -240,7 +240,7 @@ def _verify_structure(path: Path, etcdutl: Path, limits: Limits) -> None:
     raise Refused(f"etcdutl has exited with status {process.returncode}: {output}", _SEE_DOCS_REMEDY)
 
 
-def report_key_prefix_usage(stack: Stack, limits: Limits) -> PrefixUsageReport:
+def report_key_prefix_usage(stack: ManagedStack, limits: Limits) -> PrefixUsageReport:
     """Return the size of each etcd key prefix in the newest snapshot, and its growth since an earlier one.
 
     Raises Refused if there is no snapshot.
@@ -288,7 +288,7 @@ def _measure_resident_memory_bytes() -> int:
 
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the newest snapshot, or report the size of its key prefixes for ``{"action": "prefixes"}``."""
-    stack = Stack(create_services(), os.environ["STATE_PREFIX"])
+    stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])
     budget, memory_mb = get_time_budget(context), int(context.memory_limit_in_mb)
     if isinstance(event, Mapping) and event.get("action") == ReportPrefixUsage.wire_name:
         return ReportPrefixUsage.serialize_response(

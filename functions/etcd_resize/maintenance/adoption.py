@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.context import MaintenanceContext
@@ -33,7 +33,7 @@ LOCK_TIMEOUT_SECONDS = 90.0
 """How long a removal waits for the lock, which the invocation of an interrupted command may still hold."""
 
 
-def _connect_to_own_members(stack: Stack) -> Gateway:
+def _connect_to_own_members(stack: ManagedStack) -> Gateway:
     """Return a gateway that does not rely on ``ExistingEndpoints``, whose members may have left.
 
     Raises Refused if the stack has not joined an existing cluster.
@@ -64,7 +64,9 @@ def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
     )
 
 
-def _examine_old_members(stack: Stack, gateway: Gateway, members: Sequence[Member]) -> tuple[OldMember, ...]:
+def _examine_old_members(
+    stack: ManagedStack, gateway: Gateway, members: Sequence[Member]
+) -> tuple[OldMember, ...]:
     """Measure the client traffic of each member, and find out whether an agent of this project runs beside it."""
     identities = {member.id: build_member_identity(stack.cluster, member) for member in members}
     statuses = stack.services.proxy.get_instance_statuses(identities.values())

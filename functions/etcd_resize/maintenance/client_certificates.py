@@ -17,14 +17,14 @@ from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateA
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance import renewal
 from etcd_resize.model import certificate_operations as operations
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.operation import Route, index_routes
-from etcd_resize.model.plan import MoveLeader, Plan, RenewCertificate, RestartMember
+from etcd_resize.model.plan import MoveLeader, Plan, RenewMemberCertificate, RestartMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning import users
@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 class _Context:
     """The stack, its certificate authority, and the number of seconds that are left for the request."""
 
-    stack: Stack
+    stack: ManagedStack
     authority: CertificateAuthority
     budget: float
 
@@ -73,7 +73,7 @@ def handle_client_certificate_request(
         return {
             "Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"
         }
-    stack = Stack(services, request.stack)
+    stack = ManagedStack(services, request.stack)
     try:
         stack.reload()
         if not (authority := stack.authority):
@@ -87,7 +87,7 @@ def handle_client_certificate_request(
         return {"Refused": str(reason)}
 
 
-def _list_certificates(stack: Stack, authority: CertificateAuthority) -> operations.CertificateListing:
+def _list_certificates(stack: ManagedStack, authority: CertificateAuthority) -> operations.CertificateListing:
     """Return the issued client certificates, each with its current state.
 
     This first records the stack's shared client certificate in the registry, if it is not there yet.
@@ -105,7 +105,7 @@ def _list_certificates(stack: Stack, authority: CertificateAuthority) -> operati
 
 
 def _issue_certificate(
-    stack: Stack, authority: CertificateAuthority, request: operations.IssueCertificate
+    stack: ManagedStack, authority: CertificateAuthority, request: operations.IssueCertificate
 ) -> operations.Issuance:
     """Issue or renew a client certificate, and return its files."""
     is_renewal = isinstance(request, operations.RenewCertificate)
@@ -160,7 +160,7 @@ def _issue_certificate(
     return {**reply, "Files": files, "Serial": signed.serial, "Expires": signed.expires}
 
 
-def _read_authentication_status(stack: Stack) -> str:
+def _read_authentication_status(stack: ManagedStack) -> str:
     """Return whether etcd's authentication is "enabled" or "disabled", or "unknown" if etcd cannot be asked.
 
     A failure is not raised, because certificates must also be issued while etcd is down.
@@ -172,7 +172,7 @@ def _read_authentication_status(stack: Stack) -> str:
         return "unknown"
 
 
-def _ensure_kubernetes_root_user(stack: Stack, name: str, *, dry_run: bool) -> None:
+def _ensure_kubernetes_root_user(stack: ManagedStack, name: str, *, dry_run: bool) -> None:
     """Add the etcd user for Kubernetes, even if authentication is not enabled yet.
 
     The user gets the role root, because only that role may compact. With ``dry_run``, nothing is changed.
@@ -190,7 +190,7 @@ def _ensure_kubernetes_root_user(stack: Stack, name: str, *, dry_run: bool) -> N
 
 
 def _revoke_certificates_and_distribute_crl(
-    stack: Stack, authority: CertificateAuthority, request: operations.RevokeCertificates
+    stack: ManagedStack, authority: CertificateAuthority, request: operations.RevokeCertificates
 ) -> operations.Revocation:
     """Revoke the requested client certificates, and send the new revocation list to the members.
 
@@ -229,7 +229,7 @@ def _revoke_certificates_and_distribute_crl(
 
 
 def _restart_members_to_disconnect_clients(
-    stack: Stack, authority: CertificateAuthority, budget: float
+    stack: ManagedStack, authority: CertificateAuthority, budget: float
 ) -> operations.RestartedMembers:
     """Close all client connections by restarting the members one at a time.
 
@@ -273,7 +273,7 @@ def _restart_members_to_disconnect_clients(
         )
 
     handlers: dict[type, Callable[[Any], None]] = {
-        RenewCertificate: rotation.send_new_certificate,
+        RenewMemberCertificate: rotation.send_new_certificate,
         RestartMember: restart_member,
         MoveLeader: gate.move_leader,
     }

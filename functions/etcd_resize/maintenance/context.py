@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import ClusterView
@@ -14,7 +14,7 @@ from etcd_resize.model.membership import ClusterView
 class MaintenanceContext:
     """The stack, the connection and the deadline of one maintenance action."""
 
-    stack: Stack
+    stack: ManagedStack
     gateway: Gateway
     deadline: float
     """The deadline in monotonic seconds."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.membership import ClusterView
@@ -18,7 +18,7 @@ from etcd_resize.planning import dns
 logger = logging.getLogger(__name__)
 
 
-def retry_failed_publication(stack: Stack, state: State, view: ClusterView | None) -> None:
+def retry_failed_publication(stack: ManagedStack, state: State, view: ClusterView | None) -> None:
     """Make the names lead to the voters in ``view``, if the last publication has failed and nothing else is running.
 
     ``state`` must have been read before the view. A failure is only logged, because the next health check tries again.
@@ -33,7 +33,7 @@ def retry_failed_publication(stack: Stack, state: State, view: ClusterView | Non
         logger.warning("cannot publish the voters' addresses: %s", reason)
 
 
-def _publish_voters(stack: Stack, state: State, view: ClusterView) -> bool:
+def _publish_voters(stack: ManagedStack, state: State, view: ClusterView) -> bool:
     """Correct the records that nobody has edited. Return False, and change nothing, if the view may be outdated."""
     members, tls = state.dns_names, stack.settings.tls_settings is not None
     zone = stack.services.open_hosted_zone(members[0].zone)

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from etcd_resize.aws import parse_busy_stack_status
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
 from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
@@ -74,7 +74,7 @@ def _run_automatic_action_if_safe(
 
 
 def heal_dead_member(
-    stack: Stack, report: HealthCheck, replace_after: float, *, read_only: bool = False
+    stack: ManagedStack, report: HealthCheck, replace_after: float, *, read_only: bool = False
 ) -> AutomationStatus:
     """Start, reboot or replace the EC2 instance of a dead member if that is due, and return the status.
 
@@ -149,7 +149,7 @@ def heal_dead_member(
     return _run_automatic_action_if_safe(report, plan_and_heal, alarm=True)
 
 
-def _choose_admitted_step(stack: Stack, view: ClusterView, steps: Sequence[Step]) -> Step | None:
+def _choose_admitted_step(stack: ManagedStack, view: ClusterView, steps: Sequence[Step]) -> Step | None:
     """Return the first step that passes the gate, or a wait if none does.
 
     The gate holds back the reboot of a member that another operation is pausing. No lock is needed, because the
@@ -171,7 +171,7 @@ def _choose_admitted_step(stack: Stack, view: ClusterView, steps: Sequence[Step]
     return blocker
 
 
-def _try_list_failed_zones(stack: Stack) -> frozenset[str]:
+def _try_list_failed_zones(stack: ManagedStack) -> frozenset[str]:
     """Return the zones that are known to have failed. An error of this lookup must not keep a member from healing."""
     try:
         return stack.services.instances.list_failed_zones()
@@ -180,7 +180,7 @@ def _try_list_failed_zones(stack: Stack) -> frozenset[str]:
         return frozenset()
 
 
-def _start_instance_and_record_lack_of_capacity(stack: Stack, instance: str, now: float) -> None:
+def _start_instance_and_record_lack_of_capacity(stack: ManagedStack, instance: str, now: float) -> None:
     """Start an instance. If EC2 has no capacity, record that in the member's outage, and raise NoCapacity."""
     try:
         stack.services.instances.start(instance)
@@ -194,7 +194,7 @@ def _start_instance_and_record_lack_of_capacity(stack: Stack, instance: str, now
         raise
 
 
-def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None:
+def _start_healing_step(stack: ManagedStack, step: Step, healing: HealingState) -> None:
     """Start or reboot a dead member's instance, or begin the stack update that replaces the member."""
     if isinstance(step, StartInstance):
         _start_instance_and_record_lack_of_capacity(stack, step.desired.instance, healing.now)
@@ -208,7 +208,9 @@ def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None
         )
 
 
-def build_replacement_parameters(stack: Stack, deployed: StackDescription, *members: int) -> dict[str, str]:
+def build_replacement_parameters(
+    stack: ManagedStack, deployed: StackDescription, *members: int
+) -> dict[str, str]:
     """Return the stack parameter values that make CloudFormation replace the members with these numbers.
 
     Without numbers, all members are replaced.
@@ -217,7 +219,7 @@ def build_replacement_parameters(stack: Stack, deployed: StackDescription, *memb
     return build_replacement_parameter(deployed.parameters, stack.stored_settings.markers, members)
 
 
-def _get_etcd_version_for_new_members(stack: Stack, cluster_version: str) -> str:
+def _get_etcd_version_for_new_members(stack: ManagedStack, cluster_version: str) -> str:
     """Return the etcd version that new members would get, or an empty string if it is pinned or unknown."""
     settings = stack.settings
     if settings.version.name or settings.release or settings.image:
@@ -232,7 +234,7 @@ def _get_etcd_version_for_new_members(stack: Stack, cluster_version: str) -> str
 
 
 def replace_outdated_members_if_due(
-    stack: Stack, report: HealthCheck, days: int, hour: str, *, read_only: bool = False
+    stack: ManagedStack, report: HealthCheck, days: int, hour: str, *, read_only: bool = False
 ) -> AutomationStatus:
     """Start a stack update that replaces all members if they are outdated, and return the status.
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
 from etcd_resize.planning.recovery.sources import find_current_members
@@ -25,12 +25,12 @@ def reconcile_protection_of_all_stacks(services: Services) -> None:
     """
     for prefix in services.state_store.list_stack_prefixes():
         try:
-            _reconcile_protection(Stack(services, prefix))
+            _reconcile_protection(ManagedStack(services, prefix))
         except EtcdResizeError as error:
             logger.warning("cannot check the protection of the instances of %s: %s", prefix, error)
 
 
-def _reconcile_protection(stack: Stack) -> None:
+def _reconcile_protection(stack: ManagedStack) -> None:
     """Protect each instance that the stored state records as protected, but that EC2 does not protect.
 
     Nothing is changed during an update, a recovery or a deletion, because these lift the protection on purpose. An

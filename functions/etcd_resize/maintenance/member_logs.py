@@ -13,7 +13,7 @@ from collections.abc import Collection
 from concurrent import futures
 
 from etcd_resize.certificates import issuing
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.model import log_keys
 from etcd_resize.model.instance_status import UNREACHABLE
@@ -31,7 +31,7 @@ SAVE_GRACE_SECONDS = 2.0
 logger = logging.getLogger(__name__)
 
 
-def upload_requested_logs(stack: Stack, request: UploadMemberLogs) -> LogUploads:
+def upload_requested_logs(stack: ManagedStack, request: UploadMemberLogs) -> LogUploads:
     """Upload the log of each instance of the requested member, and return where the logs are.
 
     A member has two instances while it is being replaced. A failed upload is part of the result. Raises Refused if
@@ -51,7 +51,7 @@ def upload_requested_logs(stack: Stack, request: UploadMemberLogs) -> LogUploads
     }
 
 
-def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -> LogUpload:
+def _try_upload_requested_log(stack: ManagedStack, member: DesiredMember, hours: int) -> LogUpload:
     """Upload the log of one instance, and return its S3 key or the reason for a failure."""
     try:
         _check_agent_can_upload_log(stack, member)
@@ -68,7 +68,7 @@ def _try_upload_requested_log(stack: Stack, member: DesiredMember, hours: int) -
     return {"Instance": member.instance, "Key": key}
 
 
-def _check_agent_can_upload_log(stack: Stack, member: DesiredMember) -> None:
+def _check_agent_can_upload_log(stack: ManagedStack, member: DesiredMember) -> None:
     """Raise Refused, with the alternatives that the user has, if the instance's agent cannot upload its log."""
     status = stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
     label = f"the instance {member.instance} of {member.name}"
@@ -90,13 +90,13 @@ def _check_agent_can_upload_log(stack: Stack, member: DesiredMember) -> None:
         )
 
 
-def _presign_log_upload(stack: Stack, folder: str, member: DesiredMember) -> tuple[str, str]:
+def _presign_log_upload(stack: ManagedStack, folder: str, member: DesiredMember) -> tuple[str, str]:
     """Return a new S3 key for the member's log, and the presigned URL with which its instance uploads the log."""
     key = log_keys.format_log_key(folder, member, stack.services.clock.time(), secrets.token_hex(4))
     return key, stack.services.snapshots.presign_put(key)
 
 
-def _read_function_credentials(stack: Stack) -> Credentials | None:
+def _read_function_credentials(stack: ManagedStack) -> Credentials | None:
     """Return the functions' credentials, whose key signs the upload command, or None without TLS."""
     return issuing.ensure_function_credentials(stack.authority, renew=False) if stack.authority else None
 
@@ -108,7 +108,7 @@ class LogSaver:
     delay it by more than ``SAVE_GRACE_SECONDS``.
     """
 
-    def __init__(self, stack: Stack, desired_members: Collection[DesiredMember]) -> None:
+    def __init__(self, stack: ManagedStack, desired_members: Collection[DesiredMember]) -> None:
         self._stack, self._desired_members = stack, desired_members
         self._is_first_view = True
         self._attempted: set[DesiredMember] = set()

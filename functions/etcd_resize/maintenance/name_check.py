@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.cloudformation.response import derive_client_endpoints
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Refused, describe_bug
 from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.model.name_check import NameHistory
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 class NameCheck:
     """One check of the names. It runs in the background while the members are tested, and never raises an error."""
 
-    def __init__(self, stack: Stack, observed: Observations) -> None:
+    def __init__(self, stack: ManagedStack, observed: Observations) -> None:
         """Start the check, unless the stack has no names for its clients, or may be changing them."""
         self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
         self._deadline = self._clock.monotonic() + TIMEOUT_SECONDS
@@ -94,7 +94,7 @@ class NameCheck:
         return observed.with_unknown(Topic.NAMES, failure) if failure else observed
 
 
-def record_published_names(stack: Stack, served_names: Collection[str], *, has_resolved: bool) -> None:
+def record_published_names(stack: ManagedStack, served_names: Collection[str], *, has_resolved: bool) -> None:
     """Tell the health check which names an event of ``Cluster`` has left, so that it can judge them at once.
 
     ``served_names`` are those that Route 53 is known to serve, and ``has_resolved`` says whether the VPC has resolved
@@ -117,7 +117,7 @@ def record_published_names(stack: Stack, served_names: Collection[str], *, has_r
     _store_history(stack, previous, names.update_listed_names(history, zone, addresses, now, served_names))
 
 
-def _store_history(stack: Stack, previous: NameHistory, history: NameHistory) -> None:
+def _store_history(stack: ManagedStack, previous: NameHistory, history: NameHistory) -> None:
     """Store the history of the names, unless another function has replaced ``previous``. A failure is only logged."""
     if history == previous:
         return

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.engine.comparison import compare_and_confirm
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import (
     EtcdResizeError,
     Forbidden,
@@ -36,7 +36,7 @@ from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 logger = logging.getLogger(__name__)
 
 
-def observe_members(stack: Stack, observed: Observations, key: str) -> Observations:
+def observe_members(stack: ManagedStack, observed: Observations, key: str) -> Observations:
     """Test the etcd members and ask their agents, and return a copy of the observations with the results.
 
     Each serving voter is tested with a write of ``key``, unless ``key`` is empty. If the cluster cannot be
@@ -131,7 +131,7 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
     )
 
 
-def add_live_data(stack: Stack, observed: Observations) -> Observations:
+def add_live_data(stack: ManagedStack, observed: Observations) -> Observations:
     """Return a copy of the observations with the size of the current keys, if a database is nearly full.
 
     The report does not depend on the measurement, so an error only makes it unknown.
@@ -149,7 +149,7 @@ def add_live_data(stack: Stack, observed: Observations) -> Observations:
     return replace(observed, live_data=replace(live_data, revisions=revisions))
 
 
-def add_scheduled_stops(stack: Stack, observed: Observations) -> Observations:
+def add_scheduled_stops(stack: ManagedStack, observed: Observations) -> Observations:
     """Return a copy of the observations with the stops that AWS has scheduled for the members that respond.
 
     A silent member's instance may no longer exist, which would fail the lookup for all. An error is only logged.
@@ -163,7 +163,7 @@ def add_scheduled_stops(stack: Stack, observed: Observations) -> Observations:
         return observed
 
 
-def add_comparison_and_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:
+def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, store: bool) -> Observations:
     """Return a copy of the observations with the comparison of the members, and the history including this check.
 
     A changed history is stored if asked. The report does not depend on the history, so an error of S3 is only logged.
@@ -207,7 +207,7 @@ def add_comparison_and_history(stack: Stack, observed: Observations, *, store: b
     return replace(observed, history=history, comparison=comparison)
 
 
-def _list_restarted_members(stack: Stack, now: float) -> Collection[str]:
+def _list_restarted_members(stack: ManagedStack, now: float) -> Collection[str]:
     """Return the IDs of the members that the stack has just restarted, or none if the record cannot be read."""
     try:
         return select_recent_restarts(stack.services.state_store.read_planned_restarts(stack.prefix), now)

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from etcd_resize.certificates import importing
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.model.records import State
@@ -32,7 +32,7 @@ def get_offsite_key_prefix(stack_id: str) -> str:
     return f"{account}/{region}/{parse_stack_name(stack_id)}/"
 
 
-def copy_parameters_and_authority(stack: Stack, state: State) -> None:
+def copy_parameters_and_authority(stack: ManagedStack, state: State) -> None:
     """Write the stack's parameters and its certificate authority to the offsite bucket, if one is configured.
 
     With these and a snapshot, a new cluster looks the same to its clients as the lost one.
@@ -68,7 +68,7 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
         written_clients = clients
 
 
-def _format_etcd_version_parameter(stack: Stack, cluster_version: str) -> str:
+def _format_etcd_version_parameter(stack: ManagedStack, cluster_version: str) -> str:
     """Return an EtcdVersion parameter value that pins the etcd release that a new member would get now.
 
     The result is empty if members run the etcd of their operating system. For a release that is not in the built-in
@@ -83,7 +83,7 @@ def _format_etcd_version_parameter(stack: Stack, cluster_version: str) -> str:
     )
 
 
-def copy_snapshot(stack: Stack, snapshot: str) -> None:
+def copy_snapshot(stack: ManagedStack, snapshot: str) -> None:
     """Copy the snapshot at this S3 URI to the offsite bucket, if one is configured.
 
     The outcome is recorded for the health report. A failure is not raised, because the snapshot itself is good.

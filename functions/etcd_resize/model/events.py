@@ -34,7 +34,7 @@ class HistoryEntry:
 
 
 @dataclass(frozen=True)
-class Verdict:
+class EventVerdict:
     """What is known about an event that is handled."""
 
     date: float = 0.0

@@ -33,7 +33,7 @@ class UpkeepOperation(MaintenanceOperation[UpkeepResponse]):
     refusal_keys = ()
 
 
-class TakeSnapshot(UpkeepOperation, wire_name="snapshot"):
+class CreateSnapshot(UpkeepOperation, wire_name="snapshot"):
     """Store a snapshot in the stack's bucket, and copy it to the offsite bucket."""
 
     may_need_upgrade = False

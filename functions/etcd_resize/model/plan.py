@@ -218,7 +218,7 @@ class DisarmAlarm(Step):
 
 
 @dataclass(frozen=True)
-class RenewCertificate(Step):
+class RenewMemberCertificate(Step):
     """Give a member a certificate from the current signing CA, without restarting its etcd."""
 
     member: Member

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Overtaken
-from etcd_resize.model.events import RESPONSE_URL_SECONDS, Delivery, HistoryEntry, Verdict
+from etcd_resize.model.events import RESPONSE_URL_SECONDS, Delivery, EventVerdict, HistoryEntry
 from etcd_resize.model.records import LockRecord
 from etcd_resize.model.stack_status import StackStatus
 
@@ -93,7 +93,7 @@ def judge_event(
     turns: Sequence[Turn],
     now: float,
     fallback_statuses: Sequence[str] = (),
-) -> Verdict | None:
+) -> EventVerdict | None:
     """Return the verdict under which the event is handled, or None if it must wait. Raise Overtaken to drop it.
 
     ``turns`` is empty if the history cannot be read. ``fallback_statuses`` is empty until the wait is over. It then
@@ -105,7 +105,7 @@ def judge_event(
     has_ended = turn is not None and not turn.is_open
     if event.id == lock.event_id and lock.verdict.stack_status and not has_ended:
         return lock.verdict
-    verdict = Verdict(event.date, may_be_late=has_ended or not event.signed_at)
+    verdict = EventVerdict(event.date, may_be_late=has_ended or not event.signed_at)
     if turn and turn.is_open and turn.stack_status:
         # A slow delivery, or a clock that is ahead, must not extend the claim to the turns of later events.
         claimed_at = max(turn.began_at, min(now, event.date + MAX_SIGNING_LEAD_SECONDS))

@@ -14,7 +14,7 @@ from etcd_resize.model.plan import (
     Drain,
     Plan,
     Refuse,
-    RenewCertificate,
+    RenewMemberCertificate,
     RestartMember,
     Step,
     TakeSnapshot,
@@ -77,7 +77,9 @@ def plan_ca_rotation(
         )
         return Plan(goal, (Wait("silent", reason, HEALTH_TIMEOUT_SECONDS),))
     steps: list[Step] = [
-        RenewCertificate(member) for member in view.voters if not trust_by_id[member.id].signed_by_current_ca
+        RenewMemberCertificate(member)
+        for member in view.voters
+        if not trust_by_id[member.id].signed_by_current_ca
     ]
     if progress.joined and progress.healthy_for < stabilization:
         steps.append(WaitUntilStable(stabilization))

@@ -12,7 +12,7 @@ from typing import Any
 
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.gate import Gate
 from etcd_resize.model import snapshot_names
@@ -45,7 +45,7 @@ def handle_isolation_request(services: Services, event: Mapping[str, Any], budge
 
 
 def _isolate_members(services: Services, request: IsolationRequest, budget: float) -> dict[str, str]:
-    stack = Stack(services, request.stack)
+    stack = ManagedStack(services, request.stack)
     state = stack.reload_state_and_check_ready_for_change()
     client = MemberDataClient(stack, state.stack_id, services.clock.monotonic() + budget)
     stopping, failures = _stop_diverged_members(client, state, request.members)
@@ -89,7 +89,7 @@ def _stop_diverged_members(
 
 
 def _find_members_to_stop(
-    stack: Stack, state: State, names: Collection[str]
+    stack: ManagedStack, state: State, names: Collection[str]
 ) -> tuple[dict[Divergence, DesiredMember], Disruption]:
     """Return the named members that are diverged and not saved, and what their stop means for the recorded cluster."""
     try:
@@ -127,7 +127,7 @@ def _save_database(
     return uri
 
 
-def _record_divergences(stack: Stack, state: State, divergences: Collection[Divergence]) -> None:
+def _record_divergences(stack: ManagedStack, state: State, divergences: Collection[Divergence]) -> None:
     """Store these divergences in the health history, in place of earlier ones of the same instances."""
     store, instances = stack.services.state_store, {divergence.instance for divergence in divergences}
     for _ in range(MAX_WRITE_ATTEMPTS):

@@ -13,7 +13,7 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.certificates import revocation
 from etcd_resize.engine.control_loop import ControlLoop
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
@@ -60,7 +60,7 @@ class MemberDataClient:
     Every method raises Refused if it fails, unless it can return None.
     """
 
-    stack: Stack
+    stack: ManagedStack
     stack_id: str
     deadline: float
     """The deadline in monotonic seconds."""

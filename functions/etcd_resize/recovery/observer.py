@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import (
     Forbidden,
     LockedOut,
@@ -48,7 +48,7 @@ class WorksElsewhere(Refused):
 class RecoveryObserver:
     """Reads the members' health from etcd, and the state of their instances from the agents and from EC2."""
 
-    _stack: Stack
+    _stack: ManagedStack
     _preparation: DataPreparation
     _termination_cache: dict[str, bool] = field(default_factory=dict)
 
@@ -180,7 +180,7 @@ def _is_resumable_cluster(state: State, view: ClusterView) -> bool:
     return bool(checkpoint and checkpoint.can_resume and checkpoint.cluster_id == view.cluster_id)
 
 
-def check_stack_owns_cluster(stack: Stack) -> None:
+def check_stack_owns_cluster(stack: ManagedStack) -> None:
     """Raise Refused if the stack has joined an existing cluster, and has not taken it over."""
     if stack.settings.endpoints:
         tls = stack.settings.tls_settings

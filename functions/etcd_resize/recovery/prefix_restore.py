@@ -29,7 +29,7 @@ from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.certificates import issuing
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.key_values import (
@@ -88,7 +88,7 @@ def handle_prefix_restore_request(
     """
     try:
         request = from_dict(PrefixRestoreRequest, event)
-        stack = Stack(services, request.stack)
+        stack = ManagedStack(services, request.stack)
         if request.action == "create-secret":
             _create_secret_if_missing(stack, folder)
             return {}
@@ -105,7 +105,7 @@ def handle_prefix_restore_request(
     return {"Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"}
 
 
-def _create_secret_if_missing(stack: Stack, folder: PrefixRestoreFolder) -> None:
+def _create_secret_if_missing(stack: ManagedStack, folder: PrefixRestoreFolder) -> None:
     """Store the secret that proves access to a stack without TLS.
 
     This needs no proof itself. An existing secret is kept, so that the action cannot disturb a running restore.
@@ -120,7 +120,7 @@ class PrefixRestore:
     """One invocation of the function for a restore of a prefix. The methods raise Refused."""
 
     def __init__(
-        self, stack: Stack, folder: PrefixRestoreFolder, request: PrefixRestoreRequest, budget: float
+        self, stack: ManagedStack, folder: PrefixRestoreFolder, request: PrefixRestoreRequest, budget: float
     ) -> None:
         """Verify the caller's proof of access, the prefix and the state of the stack."""
         self._stack, self._folder, self._request = stack, folder, request

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.engine.restore_sources import RestoreSources
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 class DataPreparation:
     """Prepares the data for one recovery request. For a restore, the constructor reads the requested snapshot."""
 
-    def __init__(self, stack: Stack, state: State, request: RecoveryRequest, deadline: float) -> None:
+    def __init__(self, stack: ManagedStack, state: State, request: RecoveryRequest, deadline: float) -> None:
         self._stack, self._services, self._request, self._deadline = stack, stack.services, request, deadline
         self.member_data = MemberDataClient(stack, state.stack_id, deadline)
         self.restore_sources = RestoreSources(

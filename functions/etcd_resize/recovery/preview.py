@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import RecoveryPreview
@@ -37,7 +37,7 @@ from etcd_resize.recovery.sources import RepairSources
 class RecoveryPreviewer:
     """Answers one request for a dry run."""
 
-    _stack: Stack
+    _stack: ManagedStack
     _request: RecoveryRequest
     _preparation: DataPreparation
 

@@ -28,7 +28,7 @@ from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import (
     REPAIR_COMMAND,
     EtcdResizeError,
@@ -78,7 +78,7 @@ def handle_recovery_request(services: Services, event: Mapping[str, Any], budget
 def _preview_or_run_recovery(services: Services, event: Mapping[str, Any], budget: float) -> RecoveryReply:
     try:
         request, deadline = from_dict(RecoveryRequest, event), services.clock.monotonic() + budget
-        stack = Stack(services, request.stack)
+        stack = ManagedStack(services, request.stack)
         state = backfill_recovery_phase(stack.reload_state_and_check_ready_for_change(is_recovery=True))
         _check_no_other_recovery_runs(state, request, services.clock.time())
         check_stack_owns_cluster(stack)
@@ -116,7 +116,7 @@ class _RecoveryProcedure:
     _observation: Observation
 
     def __init__(
-        self, stack: Stack, request: RecoveryRequest, preparation: DataPreparation, deadline: float
+        self, stack: ManagedStack, request: RecoveryRequest, preparation: DataPreparation, deadline: float
     ) -> None:
         self._stack, self._request, self._preparation, self._deadline = stack, request, preparation, deadline
         self._clock = stack.services.clock

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import DesiredMember
@@ -48,7 +48,7 @@ class SourceRanking:
 class RepairSources:
     """Compares and prepares the sources for one repair request."""
 
-    _stack: Stack
+    _stack: ManagedStack
     _request: RecoveryRequest
     _preparation: DataPreparation
 

@@ -16,7 +16,7 @@ from etcd_resize.engine.departure import DepartedMemberAlarms
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
@@ -69,7 +69,7 @@ class ResizeCompanions:
         self._log_saver.wait_briefly()
 
 
-def forget_terminated_instances(stack: Stack) -> RecoveryRecord:
+def forget_terminated_instances(stack: ManagedStack) -> RecoveryRecord:
     """Return the record of the last recovery without the abandoned instances that no longer need to be stopped."""
     return prune_unstopped_instances(
         stack.state, find_terminated_abandoned_instances(stack.services, stack.state)
@@ -86,7 +86,7 @@ def finish_update(executor: StepExecutor, publisher: DnsPublisher, view: Cluster
     rotate_certificate_authority(executor)
 
 
-def try_to_read_view(stack: Stack) -> ClusterView | None:
+def try_to_read_view(stack: ManagedStack) -> ClusterView | None:
     """Return the current view of the cluster, or None if it is unavailable or no DNS record depends on it."""
     return stack.try_to_read_view() if stack.state.dns_names else None
 

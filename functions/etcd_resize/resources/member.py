@@ -11,7 +11,7 @@ from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
@@ -43,7 +43,7 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
         return _truncate_user_data_to_fit_response(
             request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)}
         )
-    stack = Stack(services, properties.settings_prefix)
+    stack = ManagedStack(services, properties.settings_prefix)
     state = stack.state
     is_existing_member = properties.identity in {previous, *(managed.identity for managed in state.members)}
     if request.action == "Update" and is_existing_member and not (record and record.response):
@@ -114,7 +114,7 @@ def _should_reuse_stored_response(record: MemberRecord, request: Request) -> boo
 
 
 def _build_and_store_launch_attributes(
-    stack: Stack, request: Request, properties: MemberProperties
+    stack: ManagedStack, request: Request, properties: MemberProperties
 ) -> Attributes:
     """Build the UserData and launch properties of a new member's instance, store them in S3, and return them.
 

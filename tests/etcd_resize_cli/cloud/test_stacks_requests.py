@@ -39,8 +39,8 @@ RECOVERY = {
 }
 
 RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any]]] = [
-    (upkeep.TakeSnapshot(), "upkeep", {"action": "snapshot"}, {"Snapshot": "s3://b/k", "Source": "etcd-2"}),
-    (upkeep.TakeSnapshot(), "upkeep", {"action": "snapshot"}, {"Nothing": "the cluster is not complete yet"}),
+    (upkeep.CreateSnapshot(), "upkeep", {"action": "snapshot"}, {"Snapshot": "s3://b/k", "Source": "etcd-2"}),
+    (upkeep.CreateSnapshot(), "upkeep", {"action": "snapshot"}, {"Nothing": "the cluster is not complete yet"}),
     (upkeep.DefragmentAll(), "upkeep", {"action": "defragment"}, {"Defragmented": "none", "Warning": "risky"}),
     (upkeep.CompactAndDefragment(), "upkeep", {"action": "compact"}, {"Compacted": "all", "Defragmented": "none"}),
     (upkeep.Idle(), "upkeep", {"action": "idle"}, {"Nothing": "turned off"}),
@@ -171,7 +171,7 @@ def test_response_may_lack_optional_keys_and_keeps_unknown_keys() -> None:
 
 @pytest.mark.parametrize(
     ("operation", "reason"),
-    [(upkeep.ListUsers(), "an earlier release"), (upkeep.TakeSnapshot(), "^invalid$")],
+    [(upkeep.ListUsers(), "an earlier release"), (upkeep.CreateSnapshot(), "^invalid$")],
 )
 def test_invalid_request_suggests_an_upgrade_only_if_some_release_lacks_the_operation(
     operation: FunctionOperation[Any], reason: str

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.cloudformation.response import build_cluster_attributes
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.handlers.health import check_cluster_health
@@ -35,7 +35,7 @@ def test_report_shows_three_healthy_members_and_then_the_dead_one(
 ) -> None:
     cluster = hand_made(3)
     services = create_services_for_cluster(cluster, FakeClock())
-    healthy_report = check_cluster_health(Stack(services, STATE_PREFIX))
+    healthy_report = check_cluster_health(ManagedStack(services, STATE_PREFIX))
     assert healthy_report
     assert [member.healthy for member in healthy_report.members] == [True] * 3
     assert [member.leader for member in healthy_report.members].count(True) == 1
@@ -50,7 +50,7 @@ def test_report_shows_three_healthy_members_and_then_the_dead_one(
     assert _list_keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
     follower = next(member.name for member in healthy_report.members if not member.leader)
     cluster.get_member(follower).kill()
-    degraded_report = check_cluster_health(Stack(services, STATE_PREFIX))
+    degraded_report = check_cluster_health(ManagedStack(services, STATE_PREFIX))
     assert degraded_report
     assert [member.name for member in degraded_report.members if not member.healthy] == [follower]
     dead = next(member for member in degraded_report.members if member.name == follower)
@@ -76,7 +76,7 @@ def create_checker(cluster: UnmanagedCluster) -> Callable[[], HealthCheck]:
     services = create_services_for_cluster(cluster)
 
     def check() -> HealthCheck:
-        report = check_cluster_health(Stack(services, STATE_PREFIX))
+        report = check_cluster_health(ManagedStack(services, STATE_PREFIX))
         assert report
         return report
 
@@ -164,8 +164,8 @@ class TamperedCluster:
         )
 
     @property
-    def stack(self) -> Stack:
-        return Stack(self.services, events.STATE_PREFIX)
+    def stack(self) -> ManagedStack:
+        return ManagedStack(self.services, events.STATE_PREFIX)
 
     def run_etcdctl(self, member: EtcdProcess, *arguments: str, check: bool = True) -> bool:
         command = [

@@ -15,7 +15,7 @@ from cryptography import x509
 
 from etcd_resize.certificates import pki
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import DesiredMember, Identity
@@ -82,7 +82,7 @@ class ManagedCluster:
 
     def run_maintenance(self, action: str, **event: str) -> dict[str, Any]:
         return run_maintenance_action(
-            Stack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0
+            ManagedStack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0
         )
 
     def add_user(self, name: str, prefix: str) -> dict[str, Any]:
@@ -91,7 +91,7 @@ class ManagedCluster:
     def is_healthy(self) -> bool:
         """Return whether all members are healthy, as the functions see them."""
         state, _ = self.services.state_store.read_state(events.STATE_PREFIX)
-        gateway = Stack(self.services, events.STATE_PREFIX).connect_to_endpoints(state.endpoints)
+        gateway = ManagedStack(self.services, events.STATE_PREFIX).connect_to_endpoints(state.endpoints)
         try:
             return has_healthy_voters(gateway.view(), 3)
         except Retryable:

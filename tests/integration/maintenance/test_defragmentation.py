@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.key_values import measure_live_data, read_key_page
@@ -84,7 +84,7 @@ def test_compaction_frees_every_member_of_a_full_cluster_and_keeps_the_current_v
         live, keys = measure_live_data(client), read_key_page(client, "AA==", "AA==")
         assert (live.keys, live.is_complete) == (101, True)
         assert len(LARGE_VALUE) < live.estimated_bytes < 1.1 * len(LARGE_VALUE)
-        stack = Stack(create_services_for_cluster(cluster), STATE_PREFIX)
+        stack = ManagedStack(create_services_for_cluster(cluster), STATE_PREFIX)
         for _ in range(2):  # The second run has nothing to compact.
             run_maintenance_action(stack, {"action": "compact"}, 60)
             assert max(read_database_sizes(client).values()) < QUOTA_BYTES
@@ -115,7 +115,7 @@ def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = read_database_sizes(gateway)
     report = run_maintenance_action(
-        Stack(create_services_for_cluster(cluster), STATE_PREFIX), {"action": "defragment"}, 60
+        ManagedStack(create_services_for_cluster(cluster), STATE_PREFIX), {"action": "defragment"}, 60
     )
     after = read_database_sizes(gateway)
     gateway.close()

@@ -19,7 +19,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.engine import control_loop
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers import provider
 from etcd_resize.handlers.health import check_cluster_health
@@ -217,9 +217,9 @@ def simulate_healing(bucket: FakeBucket, instances: FakeInstances, minutes: int)
     services, healing = create_services_with_fake_aws(bucket, instances, clock), ""
     for _ in range(minutes):
         clock.now += 60
-        report = check_cluster_health(Stack(services, events.STATE_PREFIX))
+        report = check_cluster_health(ManagedStack(services, events.STATE_PREFIX))
         assert report
-        healing = heal_dead_member(Stack(services, events.STATE_PREFIX), report, 3600.0).step_text
+        healing = heal_dead_member(ManagedStack(services, events.STATE_PREFIX), report, 3600.0).step_text
     return healing, instances.power_actions
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.engine.services import run_in_thread
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.handlers import etcd_proxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.instance import reachability
@@ -69,7 +69,7 @@ class Status:
         assert bool(self.alarm_metric) == is_locked_out
 
 
-def run_status(world: MonitoredNamedStack, stack: Stack | None = None) -> Status:
+def run_status(world: MonitoredNamedStack, stack: ManagedStack | None = None) -> Status:
     """Run a health check on demand, as ``status`` does."""
     check = check_cluster_health(stack or world.stack(), read_only=True, on_demand=True)
     assert check
@@ -485,7 +485,7 @@ def test_report_does_not_wait_for_a_hanging_route_53(
     monkeypatch.setattr(name_check, "TIMEOUT_SECONDS", 0.0)
     monkeypatch.setattr(world.zone, "list_records", lambda _: release.wait() and [])
     services = replace(world.create_services(), run_in_background=run_in_thread)
-    status = run_status(world, Stack(services, STATE_PREFIX))
+    status = run_status(world, ManagedStack(services, STATE_PREFIX))
     status.assert_verdict(FINE)
     assert "whether new clients can connect by name is unknown (Route 53 or the proxy" in status.text
 

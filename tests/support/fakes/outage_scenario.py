@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
@@ -116,7 +116,7 @@ class WatchedStack(SimulatedStack):
             super().send_command(identity, text)
 
 
-class StackWithOldMember(Stack):
+class StackWithOldMember(ManagedStack):
     """The stack as it would be if it had joined a cluster that already had the member ``old_name``."""
 
     def __init__(self, world: SimulatedStack, old_name: str) -> None:

@@ -7,7 +7,7 @@ import logging
 from etcd_resize.certificates import importing
 from etcd_resize.engine import ca_import
 from etcd_resize.engine.stack import (
-    Stack,
+    ManagedStack,
 )
 from etcd_resize.errors import Refused
 from etcd_resize.resources.settings.permissions import retry_until_permitted
@@ -15,7 +15,7 @@ from etcd_resize.resources.settings.permissions import retry_until_permitted
 logger = logging.getLogger(__name__)
 
 
-def ensure_ca_and_check_credentials_readable(stack: Stack) -> None:
+def ensure_ca_and_check_credentials_readable(stack: ManagedStack) -> None:
     """Raise Refused if the etcd user's password or the CA certificate cannot be read.
 
     A missing certificate authority is created first.
@@ -30,7 +30,7 @@ def ensure_ca_and_check_credentials_readable(stack: Stack) -> None:
         stack.authority.get_ca_bundle()
 
 
-def ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) -> None:
+def ensure_certificate_authorities(stack: ManagedStack, *, is_rollback: bool = False) -> None:
     """Create the cluster's certificate authorities if they are missing.
 
     If the stack inherits the CA of an earlier cluster, the records of its client certificates are imported, too. A

@@ -14,7 +14,7 @@ from etcd_resize.engine import existing_cluster, ownership
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import (
-    Stack,
+    ManagedStack,
     with_published_etcd_releases,
 )
 from etcd_resize.errors import GaveUp, Refused, Retryable
@@ -38,7 +38,7 @@ from etcd_resize.resources.settings.staying_members import check_staying_members
 
 
 def check_running_cluster(
-    stack: Stack, state: State, record: StoredSettings, budget: float
+    stack: ManagedStack, state: State, record: StoredSettings, budget: float
 ) -> tuple[ClusterView, list[str]]:
     """Raise Refused if the running cluster cannot take the new settings. Otherwise, return its view and warnings."""
     settings = stack.settings
@@ -64,7 +64,7 @@ def check_running_cluster(
 
 
 def _check_upgrade_keeps_v2_api(
-    stack: Stack, state: State, record: StoredSettings, view: ClusterView, *, changes_members: bool
+    stack: ManagedStack, state: State, record: StoredSettings, view: ClusterView, *, changes_members: bool
 ) -> str:
     """Raise Refused if an etcd upgrade would remove the v2 API while a member still serves that API.
 
@@ -97,7 +97,7 @@ def _check_upgrade_keeps_v2_api(
 
 
 def _run_preflight_check(
-    stack: Stack,
+    stack: ManagedStack,
     state: State,
     record: StoredSettings,
     budget: float,

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from etcd_resize.engine.admission import POLL_INTERVAL_SECONDS
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import ClusterView, DesiredMember
@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 
 def check_staying_members(
-    stack: Stack, state: State, record: StoredSettings, view: ClusterView
+    stack: ManagedStack, state: State, record: StoredSettings, view: ClusterView
 ) -> Wait | Refuse | None:
     """Return a step that holds the update back if it is a resize beside a member that is down and stays.
 
@@ -59,7 +59,7 @@ def check_staying_members(
     )
 
 
-def _list_current_members(stack: Stack, state: State) -> list[DesiredMember]:
+def _list_current_members(stack: ManagedStack, state: State) -> list[DesiredMember]:
     """Return the members that the stack has before the update, in the order of their numbers."""
     entries = next(iter(state.reconciled_member_lists), ())
     has_tls = stack.settings.tls_settings is not None
@@ -70,7 +70,7 @@ def _list_current_members(stack: Stack, state: State) -> list[DesiredMember]:
     ]
 
 
-def _describe_instances(stack: Stack, members: Sequence[DesiredMember]) -> Iterator[MemberInstance]:
+def _describe_instances(stack: ManagedStack, members: Sequence[DesiredMember]) -> Iterator[MemberInstance]:
     """Yield the instances of these members, except for those whose state EC2 fails to return."""
     for desired in members:
         try:
@@ -82,7 +82,7 @@ def _describe_instances(stack: Stack, members: Sequence[DesiredMember]) -> Itera
 
 
 def _fetch_figures(
-    stack: Stack, members: Sequence[DesiredMember], view: ClusterView
+    stack: ManagedStack, members: Sequence[DesiredMember], view: ClusterView
 ) -> dict[str, MemberFigures]:
     """Return what the agents report about these members, by name. The result is empty if they cannot be asked."""
     try:
@@ -99,7 +99,7 @@ def _fetch_figures(
     }
 
 
-def _may_be_replaced(stack: Stack, record: StoredSettings, index: int) -> bool:
+def _may_be_replaced(stack: ManagedStack, record: StoredSettings, index: int) -> bool:
     """Return whether the update may replace the member with this index. An unknown answer counts as yes."""
     if not record.markers.current or record.markers.current[index] != record.previous_markers.current[index]:
         return True
@@ -118,7 +118,7 @@ def _may_be_replaced(stack: Stack, record: StoredSettings, index: int) -> bool:
     return nested.parameters.get("SubnetId") != subnet_ids[index % len(subnet_ids)]
 
 
-def _describe_updating_stack(stack: Stack, stack_id: str) -> StackDescription:
+def _describe_updating_stack(stack: ManagedStack, stack_id: str) -> StackDescription:
     """Return the description of the stack during its update. An outdated one would have the previous parameters."""
     stacks, clock = stack.services.stacks, stack.services.clock
     deadline = clock.monotonic() + STALE_STATUS_SECONDS

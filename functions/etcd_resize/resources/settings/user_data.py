@@ -13,7 +13,7 @@ from etcd_resize.cloudformation.member_spec import (
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
-    Stack,
+    ManagedStack,
 )
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
@@ -89,7 +89,7 @@ def find_internet_dependency(document: bytes) -> str:
     return next((text for text in matches if not _VPC_HOST_PATTERN.search(text)), "")
 
 
-def check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version: str) -> None:
+def check_user_data_has_no_new_problems(stack: ManagedStack, spec: MemberSpec, version: str) -> None:
     """Raise InvalidRequest if the user's UserData has mistakes that it did not have before this update.
 
     Mistakes that were already there are logged and are not raised.
@@ -109,13 +109,13 @@ def check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version:
         userdata.render(settings.dialect, replace(spec, already_validated=True), settings.base_user_data)
 
 
-def _find_previous_user_data_problems(stack: Stack, member: Identity, version: str) -> tuple[str, ...]:
+def _find_previous_user_data_problems(stack: ManagedStack, member: Identity, version: str) -> tuple[str, ...]:
     """Return the mistakes in the ``BaseUserData`` that the stack had before this update."""
     try:
         previous_settings = parse_stored_settings(
             dict(stack.stored_settings.previous_properties), stack.stored_settings.documents
         )
-        previous_stack = Stack(stack.services, stack.prefix, previous_settings)
+        previous_stack = ManagedStack(stack.services, stack.prefix, previous_settings)
         spec = build_member_spec(previous_stack.settings, previous_stack.authority, member, "", version)
         userdata.render(previous_settings.dialect, spec, previous_settings.base_user_data)
     except InvalidRequest as error:

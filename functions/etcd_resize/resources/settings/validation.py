@@ -15,7 +15,7 @@ from etcd_resize.engine import ca_import, existing_cluster, new_members, ownersh
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
-    Stack,
+    ManagedStack,
     with_published_etcd_releases,
 )
 from etcd_resize.errors import Refused
@@ -61,7 +61,11 @@ def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings 
 
 
 def validate_and_prepare_settings(
-    stack: Stack, request: Request, record: StoredSettings, previous: StoredSettings | None, budget: float
+    stack: ManagedStack,
+    request: Request,
+    record: StoredSettings,
+    previous: StoredSettings | None,
+    budget: float,
 ) -> StoredSettings:
     """Validate new stack settings, prepare what they need, and return the settings record to store.
 
@@ -154,7 +158,7 @@ def with_image(record: StoredSettings, image: ImageDescription) -> StoredSetting
     )
 
 
-def _build_authority_warnings(stack: Stack) -> list[str]:
+def _build_authority_warnings(stack: ManagedStack) -> list[str]:
     """Return the warnings about the certificate authority, with an empty string for each that does not apply."""
     if not (authority := stack.authority):
         return []
@@ -193,7 +197,7 @@ def _check_restore_parameter_unchanged(
         )
 
 
-def _check_offsite_bucket_by_writing_copies(stack: Stack, state: State) -> None:
+def _check_offsite_bucket_by_writing_copies(stack: ManagedStack, state: State) -> None:
     """Raise Refused if the bucket for offsite snapshot copies is not durable or not writable.
 
     The test writes the stack's parameters and its certificate authority to the bucket. Call this only when

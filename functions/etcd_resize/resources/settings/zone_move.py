@@ -14,7 +14,7 @@ from etcd_resize.aws import THROTTLING_CODES, call_with_retries, get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.engine.services import Services
-from etcd_resize.engine.stack import Stack
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, normalize_name
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Wait
@@ -31,7 +31,7 @@ PROBE_LOOKUPS, PROBE_INTERVAL_SECONDS = 3, 2.0
 logger = logging.getLogger(__name__)
 
 
-def check_zone_move(stack: Stack, state: State) -> str:
+def check_zone_move(stack: ManagedStack, state: State) -> str:
     """Raise Refused if the update moves the names to a zone of the user in which the VPC would not find them.
 
     Return a warning if that is uncertain, and otherwise an empty string. A move out of a deleted zone only gets a
@@ -76,7 +76,7 @@ def check_zone_move(stack: Stack, state: State) -> str:
     return str(problem or zone_move.format_association_warning(move))
 
 
-def _observe_move(stack: Stack, state: State, previous_id: str, target_id: str) -> ZoneMove:
+def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id: str) -> ZoneMove:
     """Read the zones that decide whether the move can work. Raise Refused if AWS does not answer.
 
     ``previous_id`` is the previous value of ``HostedZoneId``, which is empty for the stack's own zone.
