@@ -18,7 +18,7 @@ from etcd_resize.model.membership import ClusterView, Identity
 from etcd_resize.model.plan import Defragment, Drain, MoveLeader, Plan, Refuse, RemoveMember, Step, Wait
 from etcd_resize.planning.disruptions import Disruption, find_disruption
 from etcd_resize.planning.health.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
-from etcd_resize.planning.rules import wait_if_unsafe, wait_until_safe
+from etcd_resize.planning.rules import plan_wait_if_unsafe, plan_wait_until_safe
 
 LOCK_WAIT_CAUSE = "lock"
 
@@ -73,11 +73,11 @@ class PlanGate:
             except LockHeld as error:
                 return replace(plan, steps=(self._wait_for_lock_or_refuse(error),))
             except Retryable as error:
-                return replace(plan, steps=(wait_until_safe(error.problem.text, error.problem.remedy),))
+                return replace(plan, steps=(plan_wait_until_safe(error.problem.text, error.problem.remedy),))
             if current.cluster_id != view.cluster_id:
-                return replace(plan, steps=(wait_until_safe("another cluster has answered"),))
+                return replace(plan, steps=(plan_wait_until_safe("another cluster has answered"),))
             view = current
-        if blocker := wait_if_unsafe(disruption.judge()):
+        if blocker := plan_wait_if_unsafe(disruption.judge()):
             return replace(plan, steps=(blocker,))
         self._reviewed = plan.steps[0], disruption
         return plan

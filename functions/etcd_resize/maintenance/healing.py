@@ -39,7 +39,7 @@ from etcd_resize.planning.replacement.self_update import (
     DIVERGED_CAUSE,
     REFRESH_PARAMETER,
     find_self_update_problem,
-    wait_if_stack_busy,
+    plan_wait_if_stack_busy,
 )
 
 logger = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ def _run_automatic_action_if_safe(
         return act(report.view)
     except Refused as error:
         logger.warning("nothing is done automatically: %s", error)
-        if wait_step := wait_if_stack_busy(StackDescription(parse_busy_stack_status(error))):
+        if wait_step := plan_wait_if_stack_busy(StackDescription(parse_busy_stack_status(error))):
             return AutomationStatus(wait_step)
         return AutomationStatus(error.problem, (error.problem,), alarm)
 
@@ -282,7 +282,7 @@ def replace_outdated_members_if_due(
             except Refused as error:
                 current_stack = services.stacks.describe(stack.name)
                 # Unlike the description, the refusal cannot be outdated.
-                wait_step = wait_if_stack_busy(
+                wait_step = plan_wait_if_stack_busy(
                     StackDescription(parse_busy_stack_status(error) or current_stack.status)
                 )
                 if not wait_step or replacement.items() <= current_stack.parameters.items():

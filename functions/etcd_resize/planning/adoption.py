@@ -22,10 +22,10 @@ from etcd_resize.planning.rules import (
     Progress,
     format_member_labels,
     plan_leadership_transfer,
-    refuse_if_corrupt,
-    wait_if_no_quorum,
-    wait_if_removal_unsafe,
-    wait_if_unhealthy,
+    plan_refusal_if_corrupt,
+    plan_wait_if_no_quorum,
+    plan_wait_if_removal_unsafe,
+    plan_wait_if_unhealthy,
 )
 
 _REQUESTS_PER_HEALTH_CHECK = {"Range": 2, "Put": 1}
@@ -49,10 +49,10 @@ def find_removal_blocker(view: ClusterView, state: State) -> Wait | Refuse | Non
         return Refuse("a change of the stack's members has not finished", CHECK_STATUS_REMEDY)
     old_members = list_old_members(view, state)
     return (
-        wait_if_no_quorum(view)
-        or refuse_if_corrupt(view)
-        or wait_if_removal_unsafe(view, *old_members)
-        or wait_if_unhealthy([voter for voter in view.voters if voter not in old_members])
+        plan_wait_if_no_quorum(view)
+        or plan_refusal_if_corrupt(view)
+        or plan_wait_if_removal_unsafe(view, *old_members)
+        or plan_wait_if_unhealthy([voter for voter in view.voters if voter not in old_members])
     )
 
 

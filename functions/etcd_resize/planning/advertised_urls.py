@@ -29,7 +29,9 @@ def collect_dns_names(view: ClusterView) -> set[str]:
     return {host for host in hosts if "." in host and not is_ip_address(host)}
 
 
-def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Collection[str]) -> Refuse | None:
+def plan_refusal_if_unreachable_urls(
+    members: Iterable[Member], unresolved_names: Collection[str]
+) -> Refuse | None:
     """Return a ``Refuse`` step if all peer URLs or all client URLs of a member are unreachable, or else None.
 
     A URL counts as unreachable if its host refers to the local machine, or is in ``unresolved_names``. That

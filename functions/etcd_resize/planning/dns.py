@@ -171,7 +171,7 @@ def merge_member_names(
     return (*leaving, *requested)
 
 
-def update_stored_names(
+def with_requested_names(
     state: State, requested: Sequence[MemberNames], desired_addresses: Collection[str], domain: str
 ) -> State:
     """Return the state with the names that an event requests, and with those that it abandons.

@@ -30,11 +30,11 @@ from etcd_resize.planning.rules import (
     judge_restart,
     plan_disarm_nospace_alarm,
     plan_leadership_transfer,
-    refuse_if_corrupt,
-    wait_if_learner_pending,
-    wait_if_no_quorum,
-    wait_if_unhealthy,
-    wait_if_unsafe,
+    plan_refusal_if_corrupt,
+    plan_wait_if_learner_pending,
+    plan_wait_if_no_quorum,
+    plan_wait_if_unhealthy,
+    plan_wait_if_unsafe,
 )
 from etcd_resize.planning.safety import (
     Risk,
@@ -64,10 +64,10 @@ def plan_ca_rotation(
     """
     goal = "change the certificate authority"
     if (
-        blocker := wait_if_no_quorum(view)
-        or refuse_if_corrupt(view)
-        or wait_if_learner_pending(view)
-        or wait_if_unhealthy(view.voters)
+        blocker := plan_wait_if_no_quorum(view)
+        or plan_refusal_if_corrupt(view)
+        or plan_wait_if_learner_pending(view)
+        or plan_wait_if_unhealthy(view.voters)
     ):
         return Plan(goal, (blocker,))
     if unreachable := [member for member in view.voters if member.id not in trust_by_id]:
@@ -122,7 +122,11 @@ def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
         return Plan(goal)
     return Plan(
         goal,
-        (wait_if_no_quorum(view) or refuse_if_corrupt(view) or TakeSnapshot(choose_snapshot_source(view)),),
+        (
+            plan_wait_if_no_quorum(view)
+            or plan_refusal_if_corrupt(view)
+            or TakeSnapshot(choose_snapshot_source(view)),
+        ),
     )
 
 
@@ -145,10 +149,12 @@ def plan_defragmentation(
     """
     goal = "defragment the cluster"
     remaining = [member for member in view.voters if member.id not in progress.defragmented]
-    blocker = _wait_if_drained_member_unhealthy(view, progress) or (
+    blocker = _plan_wait_if_drained_member_unhealthy(view, progress) or (
         _find_defragmentation_blocker(view, quotas)
         if remaining
-        else wait_if_no_quorum(view) or refuse_if_corrupt(view) or wait_if_unhealthy(view.voters, quotas)
+        else plan_wait_if_no_quorum(view)
+        or plan_refusal_if_corrupt(view)
+        or plan_wait_if_unhealthy(view.voters, quotas)
     )
     if blocker:
         return Plan(goal, (blocker,))
@@ -178,8 +184,8 @@ def plan_auto_defragmentation(
     goal = "defragment the members for which it is worth it"
     has_begun = progress.defragmented or progress.drained
     if has_begun and (
-        wait_step := _wait_if_drained_member_unhealthy(view, progress)
-        or wait_if_unhealthy(view.voters, quotas)
+        wait_step := _plan_wait_if_drained_member_unhealthy(view, progress)
+        or plan_wait_if_unhealthy(view.voters, quotas)
     ):
         return Plan(goal, (wait_step,))
     if resizing or _find_defragmentation_blocker(view, quotas):
@@ -260,19 +266,19 @@ def _find_defragmentation_blocker(view: ClusterView, own_hosts: Collection[str])
     (https://etcd.io/docs/v3.5/op-guide/maintenance/#defragmentation).
     """
     return (
-        wait_if_no_quorum(view)
-        or refuse_if_corrupt(view)
-        or wait_if_unhealthy(view.voters, own_hosts)
-        or wait_if_learner_pending(view)
+        plan_wait_if_no_quorum(view)
+        or plan_refusal_if_corrupt(view)
+        or plan_wait_if_unhealthy(view.voters, own_hosts)
+        or plan_wait_if_learner_pending(view)
     )
 
 
-def _wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> Wait | None:
+def _plan_wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> Wait | None:
     """Return a ``Wait`` step if a drained member has not become healthy again, or otherwise None.
 
     Draining restarts a member, so that its clients move to other members before it is defragmented.
     """
-    wait_step = wait_if_unhealthy(
+    wait_step = plan_wait_if_unhealthy(
         [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
     )
     return wait_step and replace(wait_step, cause="restart", timeout=RESTART_TIMEOUT_SECONDS)
@@ -280,7 +286,7 @@ def _wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> 
 
 def _prepare_restart(view: ClusterView, member: Member) -> list[Step]:
     """Plan what must precede a restart: a wait while it is unsafe, or a transfer that spares the leader's election."""
-    if blocker := wait_if_unsafe(judge_restart(view, member)):
+    if blocker := plan_wait_if_unsafe(judge_restart(view, member)):
         return [blocker]
     return [plan_leadership_transfer(view, member)] if member == view.leader and len(view.voters) > 1 else []
 

@@ -58,14 +58,14 @@ from etcd_resize.planning.rules import (
     choose_snapshot_source,
     plan_disarm_nospace_alarm,
     plan_leadership_transfer,
-    refuse_if_corrupt,
-    refuse_if_over_quota,
-    refuse_if_wrong_peer_port,
-    wait_if_learner_pending,
-    wait_if_no_quorum,
-    wait_if_removal_unsafe,
-    wait_if_unhealthy,
-    wait_until_safe,
+    plan_refusal_if_corrupt,
+    plan_refusal_if_over_quota,
+    plan_refusal_if_wrong_peer_port,
+    plan_wait_if_learner_pending,
+    plan_wait_if_no_quorum,
+    plan_wait_if_removal_unsafe,
+    plan_wait_if_unhealthy,
+    plan_wait_until_safe,
 )
 
 DEAD_MEMBER_SECONDS = 10.0
@@ -191,8 +191,8 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     ]
     if view is None:
         steps = (
-            _refuse_if_new_instance_failed_or_incompatible(observed, new_members, ())
-            or _wait_if_new_instances_not_ready(target, observed, new_members)
+            _plan_refusal_if_new_instance_failed_or_incompatible(observed, new_members, ())
+            or _plan_wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_bootstrap(target, observed, progress)
         )
     else:
@@ -203,11 +203,11 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             or plan_disarm_nospace_alarm(view, target.quotas, disarmed=progress.disarmed)
             or _plan_dns_change(target, view, progress, observed.publication)
             or (new_members and _find_join_blocker(target, view))
-            or _refuse_if_new_instance_failed_or_incompatible(
+            or _plan_refusal_if_new_instance_failed_or_incompatible(
                 observed, new_members, [member.health.version for member in view.voters]
             )
             or _plan_early_join_commands(target, view, observed, progress, new_members)
-            or _wait_if_new_instances_not_ready(target, observed, new_members)
+            or _plan_wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_join(target, view, observed, progress, new_members)
             or plan_instance_protection_changes(target, progress)
             or _plan_stabilization(target, view, progress)
@@ -216,7 +216,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
                 *_plan_unprotect_removed_instances(target, view, progress),
             )
         )
-        if steps and isinstance(steps[0], RemoveMember) and (blocked := wait_if_no_quorum(view)):
+        if steps and isinstance(steps[0], RemoveMember) and (blocked := plan_wait_if_no_quorum(view)):
             steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
     return Plan(target.goal, tuple(steps))
 
@@ -283,16 +283,16 @@ def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, .
     """
     staying = [member for member in view.voters if member.health.serving or not _is_departing(target, member)]
     blocker = (
-        wait_if_no_quorum(view)
-        or refuse_if_corrupt(view)
-        or refuse_if_wrong_peer_port(staying, target.addresses)
-        or wait_if_unhealthy(staying, target.addresses)
-        or (None if view.find_alarms(NOSPACE_ALARM) else refuse_if_over_quota(view, target.quota))
+        plan_wait_if_no_quorum(view)
+        or plan_refusal_if_corrupt(view)
+        or plan_refusal_if_wrong_peer_port(staying, target.addresses)
+        or plan_wait_if_unhealthy(staying, target.addresses)
+        or (None if view.find_alarms(NOSPACE_ALARM) else plan_refusal_if_over_quota(view, target.quota))
     )
     return (blocker,) if blocker else ()
 
 
-def _refuse_if_new_instance_failed_or_incompatible(
+def _plan_refusal_if_new_instance_failed_or_incompatible(
     observed: ObservedState, new_members: Sequence[DesiredMember], voter_versions: Sequence[str]
 ) -> tuple[Step, ...]:
     """Return a ``Refuse`` step if a new instance has failed, or if its etcd is incompatible with the cluster.
@@ -318,7 +318,7 @@ def _refuse_if_new_instance_failed_or_incompatible(
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
 
 
-def _wait_if_new_instances_not_ready(
+def _plan_wait_if_new_instances_not_ready(
     target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
 ) -> tuple[Step, ...]:
     """Return a ``Wait`` step if any new instance is not ready to join, or otherwise an empty tuple."""
@@ -416,7 +416,7 @@ def _plan_join(
             return (RemoveMember(learner),)
     if not new_members:
         return ()
-    if pending := wait_if_learner_pending(view):
+    if pending := plan_wait_if_learner_pending(view):
         return (pending,)
     if dead := [member for member in _list_departing_voters(target, view) if not member.health.serving]:
         return _plan_dead_member_removal(view, observed, progress, dead[0])
@@ -477,7 +477,7 @@ def _plan_promotion(
     The instance is protected first, so that CloudFormation can never terminate a voter. This costs no extra time
     while the learner is still receiving its data.
     """
-    if blocked := wait_if_no_quorum(view):  # The learner would never receive its data.
+    if blocked := plan_wait_if_no_quorum(view):  # The learner would never receive its data.
         return (blocked,)
     desired = _find_desired_member(target.members, learner)
     assert desired  # noqa: S101 - for mypy
@@ -571,7 +571,7 @@ def _plan_dead_member_removal(
     etcd adds a member only if the connected voters would still be a quorum with one more voter. In a cluster of
     three voters, all three must be connected.
     """
-    if blocked := wait_if_removal_unsafe(view, dead):
+    if blocked := plan_wait_if_removal_unsafe(view, dead):
         return (blocked,)
     if observed.unhealthy_seconds.get(dead.id, 0.0) < DEAD_MEMBER_SECONDS:
         reason = f"{dead.label} is not healthy: if it stays so, it is removed before the others join"
@@ -647,7 +647,7 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
     has_departing_voters = any(_is_departing(target, member) for member in view.voters)
     if not progress.joined and not (progress.left and has_departing_voters):
         return ()
-    if blocked := wait_if_no_quorum(view) or _wait_if_staying_member_unhealthy(
+    if blocked := plan_wait_if_no_quorum(view) or _plan_wait_if_staying_member_unhealthy(
         target, [member for member in view.voters if not _is_departing(target, member)]
     ):
         return (blocked,)
@@ -657,13 +657,15 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
     return () if settled else (WaitUntilStable(target.stabilization_seconds),)
 
 
-def _wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
+def _plan_wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
     """Return a ``Wait`` step if a member that remains in the cluster is unhealthy.
 
     A rollback does not wait, because an unhealthy member may be the cause of the rollback. Neither does a stack that
     leaves a joined cluster, because it cannot repair the members that remain.
     """
-    return None if target.rollback or not target.members else wait_if_unhealthy(staying, target.addresses)
+    return (
+        None if target.rollback or not target.members else plan_wait_if_unhealthy(staying, target.addresses)
+    )
 
 
 def _plan_dns_change(
@@ -734,14 +736,14 @@ def _find_removal_blocker(
     """Return the step that holds the removals back. A stack without desired members is leaving a joined cluster."""
     if target.members:
         return (
-            wait_if_no_quorum(view)
-            or refuse_if_corrupt(view)
-            or _wait_if_staying_member_unhealthy(target, staying)
-            or wait_if_removal_unsafe(view, *departing)
+            plan_wait_if_no_quorum(view)
+            or plan_refusal_if_corrupt(view)
+            or _plan_wait_if_staying_member_unhealthy(target, staying)
+            or plan_wait_if_removal_unsafe(view, *departing)
         )
     assessment, is_corrupt = assess_view(view), bool(view.find_alarms(CORRUPT_ALARM))
     refusal = plan_departure(assessment, assessment.select(*departing), has_corrupt_alarm=is_corrupt).refusal
-    return wait_until_safe(refusal.text, refusal.remedy) if refusal else None
+    return plan_wait_until_safe(refusal.text, refusal.remedy) if refusal else None
 
 
 def _plan_unprotect_removed_instances(
@@ -772,4 +774,4 @@ def _plan_unprotect_removed_instances(
         for instance in sorted(removed_instances)
         if target.protect or instance in target.protected
     )
-    return (blocked,) if removed_instances and (blocked := wait_if_no_quorum(view)) else steps
+    return (blocked,) if removed_instances and (blocked := plan_wait_if_no_quorum(view)) else steps

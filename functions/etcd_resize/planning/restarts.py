@@ -42,7 +42,7 @@ def plan_next_restart(
 
     No member that serves restarts during an update, because the stacks of release 0.8 remove members without the lock.
     """
-    if refusal := _refuse_if_not_restartable(assessment, names):
+    if refusal := _find_restart_refusal(assessment, names):
         return refusal
     members = [*filter(None, map(assessment.find_member, names))]
     unhealthy = [member for member in members if not member.is_serving]
@@ -60,7 +60,7 @@ def plan_next_restart(
     return RestartBatch([member], verdict.reason)
 
 
-def _refuse_if_not_restartable(assessment: Assessment, names: Sequence[str]) -> RestartRefusal | None:
+def _find_restart_refusal(assessment: Assessment, names: Sequence[str]) -> RestartRefusal | None:
     """Return a refusal if the members' health cannot be checked, or if one of them is not part of the cluster."""
     if assessment.report.is_login_rejected:
         return RestartRefusal("; ".join(assessment.report.problems))

@@ -34,7 +34,7 @@ from etcd_resize.model.plan import (
     Wait,
 )
 from etcd_resize.model.text import format_command
-from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
+from etcd_resize.planning.advertised_urls import plan_refusal_if_unreachable_urls
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,
@@ -101,7 +101,7 @@ def format_member_labels(members: Iterable[Member]) -> str:
     return ", ".join(member.label for member in members)
 
 
-def wait_if_no_quorum(view: ClusterView) -> Wait | None:
+def plan_wait_if_no_quorum(view: ClusterView) -> Wait | None:
     """Return a wait step if the cluster has no quorum. Its message names the members that must be started again."""
     if view.has_quorum:
         return None
@@ -123,7 +123,7 @@ def wait_if_no_quorum(view: ClusterView) -> Wait | None:
     return Wait("no quorum", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy)
 
 
-def refuse_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
+def plan_refusal_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
     """Return a refusal if an etcd alarm prevents new members from joining.
 
     During a NOSPACE alarm, etcd rejects writes but still adds members. That alarm is therefore accepted if the new
@@ -131,11 +131,11 @@ def refuse_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
     """
     nospace_alarms = view.find_alarms(NOSPACE_ALARM)
     if (
-        refuse_if_corrupt(view)
+        plan_refusal_if_corrupt(view)
         or not nospace_alarms
         or has_quota_headroom(max(member.health.db_size for member in view.members), quota)
     ):
-        return refuse_if_corrupt(view)
+        return plan_refusal_if_corrupt(view)
     advice = f"{CHECK_STATUS_REMEDY}, which shows whether to free space or to set a larger QuotaBackendBytes"
     return Refuse(f"etcd has raised the alarm {', '.join(map(str, nospace_alarms))}", advice)
 
@@ -143,7 +143,7 @@ def refuse_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
 DOWNGRADE_CANCEL_COMMAND = "etcdctl downgrade cancel"
 
 
-def refuse_if_downgrade_enabled(view: ClusterView) -> Refuse | None:
+def plan_refusal_if_downgrade_enabled(view: ClusterView) -> Refuse | None:
     """Return a refusal if ``etcdctl downgrade enable`` has run, after which etcd rejects members of its own version."""
     if not view.downgrade_target:
         return None
@@ -153,7 +153,7 @@ def refuse_if_downgrade_enabled(view: ClusterView) -> Refuse | None:
     )
 
 
-def refuse_if_corrupt(view: ClusterView) -> Refuse | None:
+def plan_refusal_if_corrupt(view: ClusterView) -> Refuse | None:
     """Return a refusal if the CORRUPT alarm is active, because the cluster must not be changed during that alarm."""
     if not (corrupt_alarms := view.find_alarms(CORRUPT_ALARM)):
         return None
@@ -198,7 +198,7 @@ def plan_disarm_nospace_alarm(
     return (DisarmAlarm(),) if all_have_headroom else ()
 
 
-def refuse_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
+def plan_refusal_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
     """Return a ``Refuse`` step if one of the stack's members is registered in etcd with the wrong peer port.
 
     The member does not listen on that port, so a new member would fail to fetch the member list from it.
@@ -216,7 +216,7 @@ def refuse_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[s
     return None
 
 
-def wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | None = None) -> Wait | None:
+def plan_wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | None = None) -> Wait | None:
     """Return a wait step if any of ``voters`` is unhealthy.
 
     ``own_hosts`` contains the addresses of the stack's members, or is None if all voters belong to the stack. Other
@@ -260,7 +260,7 @@ def find_members_that_block_joins(
     ]
 
 
-def wait_if_learner_pending(view: ClusterView) -> Wait | None:
+def plan_wait_if_learner_pending(view: ClusterView) -> Wait | None:
     """Return a ``Wait`` step if the cluster has a learner, or otherwise None.
 
     etcd allows only one learner at a time, so no other member can join until that learner is promoted or removed.
@@ -290,7 +290,7 @@ def find_quota_error(quota: float, size: int) -> Refused | None:
     )
 
 
-def refuse_if_over_quota(view: ClusterView, quota: float) -> Refuse | None:
+def plan_refusal_if_over_quota(view: ClusterView, quota: float) -> Refuse | None:
     """Return a refusal if the database is too large for new members with the given ``quota``."""
     size = max((member.health.db_size for member in view.voters), default=0)
     error = find_quota_error(quota, size)
@@ -337,18 +337,18 @@ def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Proble
     return Problem("instance", text, f"set VolumeSize={image.size}, or another ImageId")
 
 
-def wait_if_unsafe(verdict: Verdict) -> Wait | None:
+def plan_wait_if_unsafe(verdict: Verdict) -> Wait | None:
     """Return a wait step if an action would cost the quorum."""
-    return wait_until_safe(verdict.reason, verdict.remedy) if verdict.is_unsafe else None
+    return plan_wait_until_safe(verdict.reason, verdict.remedy) if verdict.is_unsafe else None
 
 
-def wait_if_removal_unsafe(view: ClusterView, *members: Member) -> Wait | None:
+def plan_wait_if_removal_unsafe(view: ClusterView, *members: Member) -> Wait | None:
     """Return a wait step if removing these members one after the other would cost the quorum."""
     assessment = assess_view(view)
-    return wait_if_unsafe(judge_removal(assessment, assessment.select(*members)))
+    return plan_wait_if_unsafe(judge_removal(assessment, assessment.select(*members)))
 
 
-def wait_until_safe(reason: str, remedy: str = "") -> Wait:
+def plan_wait_until_safe(reason: str, remedy: str = "") -> Wait:
     """Return the step that postpones an action which is not known to be safe, and that refuses it in the end."""
     return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy, restarts_stabilization=False)
 
@@ -368,8 +368,8 @@ def plan_leadership_transfer(
         )
     reason = f"no member could lead a majority instead of {leader.label}"
     if view.links and view.links.broken:
-        return wait_until_safe(f"{reason}: {view.links.describe_broken_links()}", NETWORK_REMEDY)
-    return wait_until_safe(reason)
+        return plan_wait_until_safe(f"{reason}: {view.links.describe_broken_links()}", NETWORK_REMEDY)
+    return plan_wait_until_safe(reason)
 
 
 def judge_restart(view: ClusterView, *members: Member) -> Verdict:
@@ -437,9 +437,9 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
     existing cluster are checked only when a stack joins that cluster. A stack that has already joined may stay.
     """
     external_voters = [member for member in view.voters if not member.hosts & change.managed_addresses]
-    blocker = wait_if_no_quorum(view) or refuse_if_alarm(view, change.quota)
+    blocker = plan_wait_if_no_quorum(view) or plan_refusal_if_alarm(view, change.quota)
     if not change.managed_addresses:
-        blocker = blocker or refuse_if_unreachable_urls(external_voters, unresolved_names)
+        blocker = blocker or plan_refusal_if_unreachable_urls(external_voters, unresolved_names)
     external_members = [member for member in view.members if not member.hosts & change.managed_addresses]
     if change.takes_ownership and external_members:
         labels = format_member_labels(external_members)
@@ -447,13 +447,13 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
         advice = "set ExistingEndpoints again. To remove these members, run etcd-resize adopt"
         blocker = blocker or Refuse(reason, advice)
     if change.replaces_members or change.size > len(change.managed_addresses):
-        blocker = blocker or refuse_if_downgrade_enabled(view)
+        blocker = blocker or plan_refusal_if_downgrade_enabled(view)
     if change.size > len(change.managed_addresses):
         blocker = (
             blocker
-            or refuse_if_over_quota(view, change.quota)
-            or refuse_if_wrong_peer_port(view.voters, change.managed_addresses)
-            or wait_if_unhealthy(external_voters, change.managed_addresses)
+            or plan_refusal_if_over_quota(view, change.quota)
+            or plan_refusal_if_wrong_peer_port(view.voters, change.managed_addresses)
+            or plan_wait_if_unhealthy(external_voters, change.managed_addresses)
         )
     return Plan("look at the cluster before instances are made", (blocker,) if blocker else ())
 

@@ -26,7 +26,7 @@ from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize.planning.rules import (
     DOWNGRADE_CANCEL_COMMAND,
     format_member_labels,
-    refuse_if_downgrade_enabled,
+    plan_refusal_if_downgrade_enabled,
 )
 
 SNAPSHOT_COMMAND = "etcd-resize snapshot"
@@ -41,7 +41,7 @@ MAX_SNAPSHOT_AGE_INTERVALS = 2
 
 def find_warnings(members: Mapping[Member, ReportedMember], observed: Observations) -> Iterable[Problem]:
     """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
-    if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
+    if observed.view and (refusal := plan_refusal_if_downgrade_enabled(observed.view)):
         yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
     yield from (
         Problem("unknown", f"{topic} is unknown ({reason})") for topic, reason in observed.unknown.items()

@@ -17,7 +17,7 @@ from etcd_resize.model.prefix_restore import Batch, KeyCategory, KeyTally
 from etcd_resize.model.text import format_name
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
-from etcd_resize.planning.rules import refuse_if_corrupt, wait_if_no_quorum
+from etcd_resize.planning.rules import plan_refusal_if_corrupt, plan_wait_if_no_quorum
 from etcd_resize.planning.users import RESERVED_PREFIX
 
 MAX_NAMES = 5
@@ -172,7 +172,7 @@ def estimate_growth(writes: Iterable[GuardedWrite]) -> int:
 
 def check_quorum(view: ClusterView) -> None:
     """Raise Retryable if the cluster has no quorum, because an election may still be in progress."""
-    if wait := wait_if_no_quorum(view):
+    if wait := plan_wait_if_no_quorum(view):
         raise Retryable(wait.reason, wait.remedy)
 
 
@@ -195,7 +195,7 @@ def find_write_obstacle(
     """
     if not batches:
         return None
-    if refusal := refuse_if_corrupt(view):
+    if refusal := plan_refusal_if_corrupt(view):
         return Refused(refusal.reason, refusal.remedy)
     if alarms := view.find_alarms(NOSPACE_ALARM):
         return Refused(

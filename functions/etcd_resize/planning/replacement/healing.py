@@ -26,15 +26,15 @@ from etcd_resize.model.replacement import Outage, Outages
 from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import (
     find_self_update_problem,
-    wait_if_members_diverged,
+    plan_wait_if_members_diverged,
 )
 from etcd_resize.planning.rules import (
     format_member_labels,
     judge_restart,
-    refuse_if_alarm,
-    refuse_if_downgrade_enabled,
-    wait_if_learner_pending,
-    wait_if_no_quorum,
+    plan_refusal_if_alarm,
+    plan_refusal_if_downgrade_enabled,
+    plan_wait_if_learner_pending,
+    plan_wait_if_no_quorum,
 )
 from etcd_resize.planning.safety import (
     Risk,
@@ -92,7 +92,7 @@ def compute_current_outages(
     An ongoing outage keeps its record from ``previous``, unless that observation is too old. ``previous`` is
     returned unchanged while it is impossible to tell which members are down.
     """
-    if _wait_if_health_uncertain(view):
+    if _plan_wait_if_health_uncertain(view):
         return previous
     known_outages = (
         {outage.instance: outage for outage in previous.members}
@@ -118,7 +118,7 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     ``replace_after_seconds`` is how long a member must be down before it is replaced.
     """
     goal = "heal the cluster"
-    uncertainty = _wait_if_health_uncertain(healing.view)
+    uncertainty = _plan_wait_if_health_uncertain(healing.view)
     members = [
         managed
         for managed in healing.managed_members
@@ -141,7 +141,7 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     return Plan(goal, restarts or (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
 
 
-def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
+def _plan_wait_if_health_uncertain(view: ClusterView) -> Wait | None:
     """Return a ``Wait`` step if it is impossible to tell which members are down, or otherwise None.
 
     A member that does not respond to the Lambda function may still be reachable for all other members. The function
@@ -159,7 +159,7 @@ def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
         "the function does not reach the leader and a majority of the members, so it cannot tell which ones are down:"
         " check the network"
     )
-    return wait_if_no_quorum(view) or Wait("unclear", reason)
+    return plan_wait_if_no_quorum(view) or Wait("unclear", reason)
 
 
 def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Step | None:
@@ -185,16 +185,16 @@ def _plan_member_replacement(
 ) -> Step:
     """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
     return (
-        wait_if_members_diverged(healing.divergences)
-        or _wait_if_zone_failed(healing, desired)
-        or _wait_if_replacement_unsafe(healing.view, desired)
-        or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
-        or _wait_if_stack_blocked_or_snapshot_stale(healing, desired)
+        plan_wait_if_members_diverged(healing.divergences)
+        or _plan_wait_if_zone_failed(healing, desired)
+        or _plan_wait_if_replacement_unsafe(healing.view, desired)
+        or _plan_wait_if_outage_too_short(healing, desired, replace_after_seconds)
+        or _plan_wait_if_stack_blocked_or_snapshot_stale(healing, desired)
         or ReplaceMember(desired)
     )
 
 
-def _wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait | None:
+def _plan_wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait | None:
     """Return a ``Wait`` step if the member's zone has an outage or no capacity, so that a launch would fail there."""
     zone = healing.instances[desired.instance].zone
     if zone in healing.failed_zones:
@@ -209,7 +209,7 @@ def _wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait 
     return Wait(FAILED_ZONE_CAUSE, reason)
 
 
-def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:
+def _plan_wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:
     """Return a ``Wait`` step if another voter is unhealthy, an alarm is active, or a learner exists.
 
     Members are replaced one at a time, so ``desired`` must be the only member with a problem.
@@ -221,11 +221,15 @@ def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wa
         labels = format_member_labels(other_unhealthy)
         reason = f"{labels} must be healthy before {name} is replaced: start it, or replace both yourself"
         return Wait("others", reason)
-    blocked = refuse_if_alarm(view) or refuse_if_downgrade_enabled(view) or wait_if_learner_pending(view)
+    blocked = (
+        plan_refusal_if_alarm(view)
+        or plan_refusal_if_downgrade_enabled(view)
+        or plan_wait_if_learner_pending(view)
+    )
     return Wait("cluster", blocked.reason) if blocked else None
 
 
-def _wait_if_outage_too_short(
+def _plan_wait_if_outage_too_short(
     healing: HealingState, desired: DesiredMember, replace_after_seconds: float
 ) -> Wait | None:
     """Return a ``Wait`` step if the member has been unhealthy for less than ``replace_after_seconds``.
@@ -246,7 +250,9 @@ def _wait_if_outage_too_short(
     return Wait("outage", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
 
 
-def _wait_if_stack_blocked_or_snapshot_stale(healing: HealingState, desired: DesiredMember) -> Wait | None:
+def _plan_wait_if_stack_blocked_or_snapshot_stale(
+    healing: HealingState, desired: DesiredMember
+) -> Wait | None:
     """Return a ``Wait`` step if the stack cannot update itself, or if the newest snapshot is too old."""
     if reason := find_self_update_problem(healing.stack):
         return Wait("stack", str(reason))

@@ -27,14 +27,14 @@ from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
     find_self_update_problem,
-    wait_if_members_diverged,
-    wait_if_stack_busy,
+    plan_wait_if_members_diverged,
+    plan_wait_if_stack_busy,
 )
 from etcd_resize.planning.rules import (
     format_member_labels,
-    refuse_if_alarm,
-    refuse_if_downgrade_enabled,
-    wait_if_learner_pending,
+    plan_refusal_if_alarm,
+    plan_refusal_if_downgrade_enabled,
+    plan_wait_if_learner_pending,
 )
 
 ALL_MEMBERS_TEXT = "all members"
@@ -139,10 +139,10 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
     else:
         return Plan(goal)
     wait_step = (
-        wait_if_members_diverged(state.divergences)
-        or _wait_if_operator_needed(state)
-        or _wait_if_outside_refresh_window(state, reason, hour)
-        or _wait_if_refresh_unsafe(state)
+        plan_wait_if_members_diverged(state.divergences)
+        or _plan_wait_if_operator_needed(state)
+        or _plan_wait_if_outside_refresh_window(state, reason, hour)
+        or _plan_wait_if_refresh_unsafe(state)
     )
     return Plan(goal, (wait_step or ReplaceAllMembers(state.newest_image),))
 
@@ -164,7 +164,7 @@ def _has_refresh_left_outdated_members(state: RefreshState) -> bool:
     remaining = [
         managed for managed in state.managed_members if managed.instance in state.last_refresh.instances
     ]
-    return not wait_if_stack_busy(state.stack) and any(
+    return not plan_wait_if_stack_busy(state.stack) and any(
         is_newer_image(state.newest_image, managed.image, state.image_creation_times)
         or (state.release and _has_older_patch_release(managed, state.last_refresh.release))
         for managed in remaining
@@ -184,13 +184,13 @@ def _has_outdated_image(state: RefreshState, managed: ManagedMember, days: int) 
     )
 
 
-def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
+def _plan_wait_if_operator_needed(state: RefreshState) -> Wait | None:
     """Return a ``Wait`` step if an operator must act before all members can be replaced automatically.
 
     This is the case if the stack cannot update itself, if the newest image has been tried before, or if new members
     would get a different minor version of etcd.
     """
-    if not wait_if_stack_busy(state.stack) and (
+    if not plan_wait_if_stack_busy(state.stack) and (
         reason := find_self_update_problem(state.stack, REFRESH_PARAMETER)
     ):
         return Wait("stack", str(reason))
@@ -203,10 +203,10 @@ def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
             " replace them yourself, stay on the old image (docs/guides/replacing.md), or wait for a newer one",
             command=REPLACE_ALL_COMMAND,
         )
-    return _wait_if_minor_upgrade(state)
+    return _plan_wait_if_minor_upgrade(state)
 
 
-def _wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
+def _plan_wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
     """Return a wait step if new members would get a different minor version of etcd.
 
     Such an upgrade cannot be undone, so the user must decide when it happens.
@@ -224,7 +224,7 @@ def _wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
     return Wait("upgrade", reason)
 
 
-def _wait_if_outside_refresh_window(state: RefreshState, reason: str, hour: str) -> Wait | None:
+def _plan_wait_if_outside_refresh_window(state: RefreshState, reason: str, hour: str) -> Wait | None:
     """Return a ``Wait`` step if the current time is outside the weekly window for replacing outdated members.
 
     ``hour`` is the start of the window in UTC. ``reason`` explains why the members are outdated.
@@ -234,9 +234,9 @@ def _wait_if_outside_refresh_window(state: RefreshState, reason: str, hour: str)
     return Wait("hour", f"{reason}: {ALL_MEMBERS_TEXT} are replaced on {hour} UTC")
 
 
-def _wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
+def _plan_wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
     """Return a wait step unless the cluster is healthy, the stack is idle, and a recent snapshot exists."""
-    if wait_step := wait_if_stack_busy(state.stack):
+    if wait_step := plan_wait_if_stack_busy(state.stack):
         return wait_step
     if state.healing:
         return Wait("healing", f"a failed member must be healed before {ALL_MEMBERS_TEXT} are replaced")
@@ -251,9 +251,9 @@ def _wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
     if missing := ", ".join(filter(None, (unhealthy_labels, *absent))):
         return Wait("unhealthy", f"{missing} must be healthy before {ALL_MEMBERS_TEXT} are replaced")
     if (
-        blocked := refuse_if_alarm(state.view)
-        or refuse_if_downgrade_enabled(state.view)
-        or wait_if_learner_pending(state.view)
+        blocked := plan_refusal_if_alarm(state.view)
+        or plan_refusal_if_downgrade_enabled(state.view)
+        or plan_wait_if_learner_pending(state.view)
     ):
         return Wait("cluster", blocked.reason)
     if state.snapshot_age_ratio is not None and state.snapshot_age_ratio > 1:

@@ -59,7 +59,7 @@ def find_self_update_problem(
     return None
 
 
-def wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None:
+def plan_wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None:
     """Return a wait step if a member may have writes that the cluster lacks. A person must decide about those."""
     if not divergences:
         return None
@@ -70,7 +70,7 @@ def wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None
     )
 
 
-def wait_if_stack_busy(stack: StackDescription) -> Wait | None:
+def plan_wait_if_stack_busy(stack: StackDescription) -> Wait | None:
     """Return a wait step if an operation on the stack is in progress."""
     if not stack.status.is_changing:
         return None
