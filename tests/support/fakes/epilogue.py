@@ -41,7 +41,7 @@ EARLIER_FAULTS = (
         "does not defragment",
     ),
     (
-        "etcd_resize.resources.settings.validation._is_new_cluster",
+        "etcd_resize.resources.settings.validation.is_new_cluster",
         lambda state: not state.cluster_id,
         "cannot read s3://earlier/",
     ),

@@ -9,28 +9,21 @@ from etcd_resize.certificates import issuing
 from etcd_resize.cloudformation.member_spec import (
     build_member_spec,
 )
-from etcd_resize.cloudformation.request import Request, Settings
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine import ca_import, existing_cluster, new_members, ownership
 from etcd_resize.engine.restore_sources import RestoreSources
-from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
     ManagedStack,
     with_published_etcd_releases,
 )
-from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import check_version_has_options
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import State, StoredSettings
-from etcd_resize.model.stack_description import parse_stack_name
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.rules import (
-    RESTORE_FROM_OFF,
-    find_restore_uri_of_failed_stack,
-    find_volume_size_error,
     find_volume_size_warning,
 )
 from etcd_resize.resources.settings.authorities import ensure_ca_and_check_credentials_readable
@@ -38,26 +31,19 @@ from etcd_resize.resources.settings.etcd_source import (
     add_published_etcd_releases,
     mirror_etcd_and_iter_download_urls,
 )
+from etcd_resize.resources.settings.parameter_checks import (
+    check_no_earlier_stack_failed_to_restore,
+    check_restore_parameter_unchanged,
+    check_tls_unchanged,
+    check_volume_fits_database_quota,
+    is_new_cluster,
+)
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 from etcd_resize.resources.settings.preflight import check_running_cluster
 from etcd_resize.resources.settings.user_data import check_user_data_has_no_new_problems
 from etcd_resize.resources.settings.zone_move import check_zone_move
 
 logger = logging.getLogger(__name__)
-
-
-def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
-    """Raise Refused if a newer release of etcd-resize has deployed the stack.
-
-    This release may not understand the state that the newer one has stored.
-    """
-    deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
-    if tuple(map(int, deployed_release.split("."))) > settings.template_release:
-        this_release = ".".join(map(str, settings.template_release))
-        raise Refused(
-            f"this stack was deployed with release {deployed_release}, and this is release {this_release}",
-            "update your checkout",
-        )
 
 
 def validate_and_prepare_settings(
@@ -83,13 +69,13 @@ def validate_and_prepare_settings(
             lock=state.lock,
         )
     previous_properties = dict(record.previous_properties)
-    _check_tls_unchanged(settings, state)
-    _check_volume_fits_database_quota(settings, state, record)
+    check_tls_unchanged(settings, state)
+    check_volume_fits_database_quota(settings, state, record)
     image = services.instances.describe_image(settings.image_id)
     record = with_image(record, image)
-    _check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
     if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
-        _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
+        check_no_earlier_stack_failed_to_restore(services, request.stack_id)
     stack.stored_settings = record
     ownership.check_existing_endpoints_are_other_voters(stack, state, previous)
     ca_import.select_and_verify_authority(stack, state)
@@ -126,7 +112,7 @@ def validate_and_prepare_settings(
     check_user_data_has_no_new_problems(stack, spec, version)
     services.proxy.check_urls_reachable(mirror_etcd_and_iter_download_urls(services, settings, spec, image))
     warnings.append(check_zone_move(stack, state))
-    if settings.restore_from and _is_new_cluster(state):
+    if settings.restore_from and is_new_cluster(state):
         restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
         record = replace(
             record,
@@ -168,35 +154,6 @@ def _build_authority_warnings(stack: ManagedStack) -> list[str]:
     ]
 
 
-def _is_new_cluster(state: State) -> bool:
-    """Return whether the cluster has never started. A recovery also clears the cluster ID, but brings its own data."""
-    return not (state.cluster_id or state.recovery.number)
-
-
-def _check_tls_unchanged(settings: Settings, state: State) -> None:
-    """Raise Refused if the update turns TLS on or off."""
-    member_tls_modes = {managed.identity.tls for managed in state.members}
-    if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
-        current = "on" if True in member_tls_modes else "off"
-        raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
-
-
-def _check_restore_parameter_unchanged(
-    settings: Settings, state: State, previous_snapshot: str | None
-) -> None:
-    """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
-
-    An existing cluster keeps its data, so the snapshot would not be restored. ``previous_snapshot`` is the previous
-    value of RestoreFrom, or None if that is unknown.
-    """
-    names_new_snapshot = settings.restore_from and previous_snapshot not in (None, settings.restore_from)
-    if names_new_snapshot and not _is_new_cluster(state):
-        raise Refused(
-            "RestoreFrom is only for a new cluster, and this stack has one",
-            'set RestoreFrom="", and create another stack if you want the data of the snapshot',
-        )
-
-
 def _check_offsite_bucket_by_writing_copies(stack: ManagedStack, state: State) -> None:
     """Raise Refused if the bucket for offsite snapshot copies is not durable or not writable.
 
@@ -209,37 +166,3 @@ def _check_offsite_bucket_by_writing_copies(stack: ManagedStack, state: State) -
     )
     retry_until_permitted(stack.services, lambda: bucket.check_is_offsite_with_object_lock(account))
     retry_until_permitted(stack.services, lambda: offsite_copies.copy_parameters_and_authority(stack, state))
-
-
-def _check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
-    """Raise Refused if the EBS volume is too small for etcd's database quota.
-
-    An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
-    """
-    before, after = dict(record.previous_properties), dict(record.properties)
-    is_unchanged = all(
-        after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
-    )
-    if not (state.members and is_unchanged) and (
-        error := find_volume_size_error(settings.volume_gib, settings.quota)
-    ):
-        raise error
-
-
-def _check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
-    """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
-
-    This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be
-    listed, nothing is refused.
-    """
-    name = parse_stack_name(stack_id)
-    try:
-        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_parameters_of_failed_stacks(name))
-    except Refused as reason:
-        logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
-        return
-    if snapshot:
-        raise Refused(
-            f"the last stack {name} failed before it had restored its snapshot",
-            f"set RestoreFrom={format_command(snapshot)}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
-        )

@@ -1,0 +1,96 @@
+"""Refuse parameters that contradict the stack's stored state or its history. These checks write nothing."""
+
+from __future__ import annotations
+
+import logging
+
+from etcd_resize.cloudformation.request import Settings
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import Refused
+from etcd_resize.model.records import State, StoredSettings
+from etcd_resize.model.stack_description import parse_stack_name
+from etcd_resize.model.text import format_command
+from etcd_resize.planning.rules import (
+    RESTORE_FROM_OFF,
+    find_restore_uri_of_failed_stack,
+    find_volume_size_error,
+)
+
+logger = logging.getLogger(__name__)
+
+
+def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
+    """Raise Refused if a newer release of etcd-resize has deployed the stack.
+
+    This release may not understand the state that the newer one has stored.
+    """
+    deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
+    if tuple(map(int, deployed_release.split("."))) > settings.template_release:
+        this_release = ".".join(map(str, settings.template_release))
+        raise Refused(
+            f"this stack was deployed with release {deployed_release}, and this is release {this_release}",
+            "update your checkout",
+        )
+
+
+def is_new_cluster(state: State) -> bool:
+    """Return whether the cluster has never started. A recovery also clears the cluster ID, but brings its own data."""
+    return not (state.cluster_id or state.recovery.number)
+
+
+def check_tls_unchanged(settings: Settings, state: State) -> None:
+    """Raise Refused if the update turns TLS on or off."""
+    member_tls_modes = {managed.identity.tls for managed in state.members}
+    if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
+        current = "on" if True in member_tls_modes else "off"
+        raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
+
+
+def check_restore_parameter_unchanged(
+    settings: Settings, state: State, previous_snapshot: str | None
+) -> None:
+    """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
+
+    An existing cluster keeps its data, so the snapshot would not be restored. ``previous_snapshot`` is the previous
+    value of RestoreFrom, or None if that is unknown.
+    """
+    names_new_snapshot = settings.restore_from and previous_snapshot not in (None, settings.restore_from)
+    if names_new_snapshot and not is_new_cluster(state):
+        raise Refused(
+            "RestoreFrom is only for a new cluster, and this stack has one",
+            'set RestoreFrom="", and create another stack if you want the data of the snapshot',
+        )
+
+
+def check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
+    """Raise Refused if the EBS volume is too small for etcd's database quota.
+
+    An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
+    """
+    before, after = dict(record.previous_properties), dict(record.properties)
+    is_unchanged = all(
+        after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
+    )
+    if not (state.members and is_unchanged) and (
+        error := find_volume_size_error(settings.volume_gib, settings.quota)
+    ):
+        raise error
+
+
+def check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
+    """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
+
+    This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be
+    listed, nothing is refused.
+    """
+    name = parse_stack_name(stack_id)
+    try:
+        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_parameters_of_failed_stacks(name))
+    except Refused as reason:
+        logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
+        return
+    if snapshot:
+        raise Refused(
+            f"the last stack {name} failed before it had restored its snapshot",
+            f"set RestoreFrom={format_command(snapshot)}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
+        )
