@@ -7,7 +7,7 @@ finds them unchanged if the upgrade is rolled back.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_resize.cloudformation.request import Request, Settings
@@ -23,7 +23,56 @@ LegacyRecords = tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]]
 """The cluster record of release 0.2, and its member records by ``name@address``."""
 
 
-def find_legacy_records(
+@dataclass(frozen=True)
+class Takeover:
+    """The migration of a cluster of release 0.2. Nothing is stored until ``write_state`` is called."""
+
+    cluster: str
+    records: LegacyRecords
+    state: State
+    """The migrated state."""
+    state_version: str
+    """The ETag that the stored state must still have."""
+
+    def check_no_foreign_member(self, view: ClusterView) -> None:
+        """Raise Refused if another stack has added a member with ``member.yaml`` of release 0.2.
+
+        The events of that stack go to the same function, which could no longer remove the member after the upgrade.
+        """
+        for name, record in self.records[1].items():
+            identity = Identity.parse(f"{self.cluster}/{name}")
+            member = identity and record.get("state") != "left" and view.find_member_by_url(identity.peer_url)
+            if member and (other_stack := _get_foreign_stack_name(self.state.stack_id, record)):
+                raise Refused(
+                    f"the stack {other_stack} has added {member.label} with release 0.2",
+                    "delete that stack first, deploy again,"
+                    " then add a member as examples/one-more-member.yaml does",
+                )
+
+    def write_state(self, services: Services, prefix: str) -> None:
+        """Store the migrated state. Raise Refused if another update has written the state in the meantime."""
+        try:
+            services.state_store.write_state(prefix, self.state, self.state_version)
+        except Overtaken as error:
+            raise Refused(
+                "another update is changing the cluster", "deploy again when it has finished"
+            ) from error
+
+
+def read_state_or_prepare_takeover(
+    services: Services, request: Request, settings: Settings
+) -> tuple[State, Takeover | None]:
+    """Return the cluster's state, and the takeover if that state had to be built from the records of release 0.2."""
+    stored, version = services.state_store.read_state(request.prefix)
+    if not (records := _find_legacy_records(services, request, settings, stored)):
+        return stored, None
+    state = replace(
+        build_state_from_legacy_records(settings.cluster, request.stack_id, records), lock=stored.lock
+    )
+    return state, Takeover(settings.cluster, records, state, version)
+
+
+def _find_legacy_records(
     services: Services, request: Request, settings: Settings, state: State
 ) -> LegacyRecords | None:
     """Return the cluster and member records that etcd-resize 0.2 stored in S3 for this stack.
@@ -46,20 +95,6 @@ def find_legacy_records(
             f"deploy it with ClusterSize={size} first, then change the size",
         )
     return records if size else None
-
-
-def write_migrated_state(services: Services, prefix: str, state: State, version: str) -> None:
-    """Store the cluster state that was migrated from etcd-resize 0.2 in S3.
-
-    ``version`` is the ETag that the stored state must still have. Raises Refused if another update has written the
-    state in the meantime.
-    """
-    try:
-        services.state_store.write_state(prefix, state, version)
-    except Overtaken as error:
-        raise Refused(
-            "another update is changing the cluster", "deploy again when it has finished"
-        ) from error
 
 
 def get_legacy_cluster_size(records: LegacyRecords, stack_id: str) -> int:
@@ -104,26 +139,6 @@ def fill_in_instance_ids(state: State, desired_members: Iterable[DesiredMember])
         for managed in state.members
     )
     return replace(state, members=members)
-
-
-def find_foreign_member_blocking_upgrade(
-    cluster: str, stack_id: str, records: LegacyRecords, view: ClusterView
-) -> Refused | None:
-    """Return an error if a member of another stack prevents the upgrade from etcd-resize 0.2, or else None.
-
-    Another stack may have added a member with ``member.yaml`` of release 0.2. The events of that stack go to the
-    same function, which could no longer remove the member after the upgrade.
-    """
-    for name, record in records[1].items():
-        identity = Identity.parse(f"{cluster}/{name}")
-        member = identity and record.get("state") != "left" and view.find_member_by_url(identity.peer_url)
-        if member and (other_stack := _get_foreign_stack_name(stack_id, record)):
-            return Refused(
-                f"the stack {other_stack} has added {member.label} with release 0.2",
-                "delete that stack first, deploy again,"
-                " then add a member as examples/one-more-member.yaml does",
-            )
-    return None
 
 
 def _get_foreign_stack_name(stack_id: str, record: Mapping[str, Any]) -> str:

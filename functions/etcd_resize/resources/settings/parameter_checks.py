@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.request import Request, Settings
 from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
+from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize.model.text import format_command
@@ -33,12 +35,26 @@ def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings 
         )
 
 
+def check_parameters_and_describe_image(
+    stack: ManagedStack, request: Request, state: State, record: StoredSettings
+) -> ImageDescription:
+    """Raise Refused if the stack cannot take these parameters. Otherwise, return the image of new members."""
+    services, settings = stack.services, stack.settings
+    _check_tls_unchanged(settings, state)
+    _check_volume_fits_database_quota(settings, state, record)
+    image = services.instances.describe_image(settings.image_id)
+    _check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
+        _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
+    return image
+
+
 def is_new_cluster(state: State) -> bool:
     """Return whether the cluster has never started. A recovery also clears the cluster ID, but brings its own data."""
     return not (state.cluster_id or state.recovery.number)
 
 
-def check_tls_unchanged(settings: Settings, state: State) -> None:
+def _check_tls_unchanged(settings: Settings, state: State) -> None:
     """Raise Refused if the update turns TLS on or off."""
     member_tls_modes = {managed.identity.tls for managed in state.members}
     if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
@@ -46,7 +62,7 @@ def check_tls_unchanged(settings: Settings, state: State) -> None:
         raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
 
 
-def check_restore_parameter_unchanged(
+def _check_restore_parameter_unchanged(
     settings: Settings, state: State, previous_snapshot: str | None
 ) -> None:
     """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
@@ -62,7 +78,7 @@ def check_restore_parameter_unchanged(
         )
 
 
-def check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
+def _check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
     """Raise Refused if the EBS volume is too small for etcd's database quota.
 
     An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
@@ -77,7 +93,7 @@ def check_volume_fits_database_quota(settings: Settings, state: State, record: S
         raise error
 
 
-def check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
+def _check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
     """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
 
     This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be

@@ -10,7 +10,7 @@ from etcd_resize.cloudformation.member_spec import (
     build_member_spec,
 )
 from etcd_resize.cloudformation.request import Request
-from etcd_resize.compatibility import takeover
+from etcd_resize.compatibility.takeover import Takeover, read_state_or_prepare_takeover
 from etcd_resize.engine import ca_import, existing_cluster, new_members, ownership
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.stack import (
@@ -21,8 +21,9 @@ from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import check_version_has_options
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.instances import ImageDescription
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.membership import ClusterView, Identity
 from etcd_resize.model.records import State, StoredSettings
+from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.rules import (
     find_volume_size_warning,
 )
@@ -32,10 +33,7 @@ from etcd_resize.resources.settings.etcd_source import (
     mirror_etcd_and_iter_download_urls,
 )
 from etcd_resize.resources.settings.parameter_checks import (
-    check_no_earlier_stack_failed_to_restore,
-    check_restore_parameter_unchanged,
-    check_tls_unchanged,
-    check_volume_fits_database_quota,
+    check_parameters_and_describe_image,
     is_new_cluster,
 )
 from etcd_resize.resources.settings.permissions import retry_until_permitted
@@ -61,65 +59,31 @@ def validate_and_prepare_settings(
     cannot work.
     """
     services, settings = stack.services, stack.settings
-    state, state_version = services.state_store.read_state(request.prefix)
-    legacy_records = takeover.find_legacy_records(services, request, settings, state)
-    if legacy_records:
-        state = replace(
-            takeover.build_state_from_legacy_records(settings.cluster, request.stack_id, legacy_records),
-            lock=state.lock,
-        )
-    previous_properties = dict(record.previous_properties)
-    check_tls_unchanged(settings, state)
-    check_volume_fits_database_quota(settings, state, record)
-    image = services.instances.describe_image(settings.image_id)
-    record = with_image(record, image)
-    check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
-    if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
-        check_no_earlier_stack_failed_to_restore(services, request.stack_id)
-    stack.stored_settings = record
+    state, takeover = read_state_or_prepare_takeover(services, request, settings)
+    image = check_parameters_and_describe_image(stack, request, state, record)
+    record = stack.stored_settings = with_image(record, image)
     ownership.check_existing_endpoints_are_other_voters(stack, state, previous)
-    ca_import.select_and_verify_authority(stack, state)
-    ensure_ca_and_check_credentials_readable(stack)
-    if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
-        _check_offsite_bucket_by_writing_copies(stack, state)
-    version, view, warnings = "", None, _build_authority_warnings(stack)
+    _prepare_authority_and_offsite_bucket(stack, state)
+    warnings = _build_authority_warnings(stack)
     warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
-    if state.restarts_on_new_instances:
-        version = state.version
-    elif state.members or settings.endpoints:
-        view, cluster_warnings = check_running_cluster(stack, state, record, budget)
-        if legacy_records and (
-            obstacle := takeover.find_foreign_member_blocking_upgrade(
-                settings.cluster, request.stack_id, legacy_records, view
-            )
-        ):
-            raise obstacle
-        version = view.version
-        warnings += cluster_warnings
-    warnings.append(existing_cluster.check_logins_without_client_cert_auth(stack, state))
-    longest_identity = Identity(
-        settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
-    )
+
+    version, view, cluster_warnings = _check_cluster(stack, state, takeover, budget)
+    warnings += cluster_warnings
+
     record = add_published_etcd_releases(services, settings, record, version)
     stack.settings = with_published_etcd_releases(settings, record.published_releases)
     warnings[:0] = new_members.check_settings_of_update(record, previous, state, view)
-    # Release 0.2 accepted the document, but did not store it.
-    spec = replace(
-        build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
-        already_validated=bool(legacy_records),
-    )
-    check_version_has_options(settings.etcd_options, spec.version)
-    check_user_data_has_no_new_problems(stack, spec, version)
+    # Release 0.2 accepted the user's document, but did not store it.
+    spec = _build_and_check_member_spec(stack, version, already_validated=bool(takeover))
     services.proxy.check_urls_reachable(mirror_etcd_and_iter_download_urls(services, settings, spec, image))
     warnings.append(check_zone_move(stack, state))
+
     if settings.restore_from and is_new_cluster(state):
         restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
-        record = replace(
-            record,
-            restore_snapshot=restore_sources.validate_snapshot_and_revoke_leases(settings.restore_from)[0],
-        )
-    if legacy_records:
-        takeover.write_migrated_state(services, request.prefix, state, state_version)
+        snapshot = restore_sources.validate_snapshot_and_revoke_leases(settings.restore_from)[0]
+        record = replace(record, restore_snapshot=snapshot)
+    if takeover:
+        takeover.write_state(services, request.prefix)
         record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
     warnings += [
         ca_import.build_shared_ca_warning(stack),
@@ -131,6 +95,48 @@ def validate_and_prepare_settings(
     for warning in record.warnings:
         logger.warning("%s", warning)
     return record
+
+
+def _prepare_authority_and_offsite_bucket(stack: ManagedStack, state: State) -> None:
+    """Create the certificate authority if it is missing, and write the first copies to a new offsite bucket."""
+    ca_import.select_and_verify_authority(stack, state)
+    ensure_ca_and_check_credentials_readable(stack)
+    previous_bucket = dict(stack.stored_settings.previous_properties).get("SnapshotCopyBucket")
+    if stack.settings.copy_bucket not in {"", previous_bucket}:
+        _check_offsite_bucket_by_writing_copies(stack, state)
+
+
+def _check_cluster(
+    stack: ManagedStack, state: State, takeover: Takeover | None, budget: float
+) -> tuple[str, ClusterView | None, list[str]]:
+    """Raise Refused if the cluster cannot take the new settings. Return its etcd version, its view, and the warnings.
+
+    The view is None if no cluster is running. The version is then empty, unless a recovery waits for new instances.
+    """
+    version, view, warnings = "", None, list[str]()
+    if state.restarts_on_new_instances:
+        version = state.version
+    elif state.members or stack.settings.endpoints:
+        view, warnings = check_running_cluster(stack, state, stack.stored_settings, budget)
+        if takeover:
+            takeover.check_no_foreign_member(view)
+        version = view.version
+    return version, view, [*warnings, existing_cluster.check_logins_without_client_cert_auth(stack, state)]
+
+
+def _build_and_check_member_spec(stack: ManagedStack, version: str, *, already_validated: bool) -> MemberSpec:
+    """Return the spec of a new member with the longest possible name. Raise an error if it could not be launched."""
+    settings = stack.settings
+    longest_identity = Identity(
+        settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
+    )
+    spec = replace(
+        build_member_spec(settings, stack.authority, longest_identity, "", version),
+        already_validated=already_validated,
+    )
+    check_version_has_options(settings.etcd_options, spec.version)
+    check_user_data_has_no_new_problems(stack, spec, version)
+    return spec
 
 
 def with_image(record: StoredSettings, image: ImageDescription) -> StoredSettings:
