@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.text import describe_refused_character
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -95,7 +96,7 @@ class RoleReach:
         ):
             location = value.removeprefix(scheme)
             if location and value.startswith(scheme) and not _matches_any(location, objects):
-                yield name, "Buckets", location.partition("/")[0]
+                yield name, "Buckets", parse_s3_uri(location).bucket
         if (bucket := parameters.snapshot_copy_bucket) and bucket not in self.named.get("CopyBuckets", ()):
             yield "SnapshotCopyBucket", "CopyBuckets", bucket
         secret = parameters.etcd_password_secret.partition(":SecretString:")[0]

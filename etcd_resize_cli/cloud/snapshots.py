@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_resize.aws import paginate
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.snapshot_names import get_time_taken, is_split_snapshot, parse_name
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -29,7 +30,7 @@ def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
 
 def is_in_bucket(account: Account, stack: Stack, uri: str) -> bool:
     """Return whether the stack's bucket is known to have this object. That needs no permission to read it."""
-    bucket, _, key = uri.removeprefix("s3://").partition("/")
+    bucket, key = parse_s3_uri(uri)
     with denials.skip_on_error("list the snapshots", CommandError):
         if bucket == stack.get_output("SnapshotsBucket"):
             objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=key)

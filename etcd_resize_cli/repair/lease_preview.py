@@ -12,6 +12,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd import bolt
 from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -26,7 +27,7 @@ def download_snapshot_and_print_lease_preview(
     Return the summary of the snapshot. If the snapshot cannot be read here, print a note and return None, and leave
     the decision to the stack's provider function.
     """
-    bucket, _, key = uri.removeprefix("s3://").partition("/")
+    bucket, key = parse_s3_uri(uri)
     echo("Reading the snapshot, for its leases.")
     summary = None
     try:

@@ -17,6 +17,7 @@ from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.report import HealthReport
+from etcd_resize.model.s3_uris import get_file_name, parse_s3_uri
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize.planning.health.assessment import (
     Assessment,
@@ -151,7 +152,7 @@ class StackOperations:
 
     def describe_snapshot(self, uri: str) -> str:
         """Return a line with the time and the URI of a snapshot. Raise CommandError if it cannot be read."""
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         s3 = self.account.client("s3")
         try:
             head = s3.head_object(Bucket=bucket, Key=key)
@@ -168,8 +169,8 @@ class StackOperations:
         The Lambda functions may read snapshots only from that prefix, where objects expire.
         """
         bucket = self.stack.get_output("SnapshotsBucket")
-        source, _, key = uri.removeprefix("s3://").partition("/")
-        copy = f"{self.stack.cluster_name}/restore/{key.rpartition('/')[2]}"
+        source, key = parse_s3_uri(uri)
+        copy = f"{self.stack.cluster_name}/restore/{get_file_name(key)}"
         with show_progress(self.console, "copying the snapshot"):
             self.account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
         return f"s3://{bucket}/{copy}"

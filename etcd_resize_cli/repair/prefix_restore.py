@@ -22,6 +22,7 @@ from etcd_resize.model.prefix_restore import (
     PrefixRestoreRequest,
     format_run_folder,
 )
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.planning.recovery.prefix_restore import format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
@@ -128,7 +129,7 @@ class PrefixRestoreRun:
 
     def _copy_snapshot(self) -> None:
         """Copy the snapshot into the folder of the run with the user's permissions, which must allow reading it."""
-        bucket, _, key = self._request.source.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(self._request.source)
         try:
             self._account.client("s3").copy(
                 {"Bucket": bucket, "Key": key}, self._bucket, self._run_folder + SNAPSHOT_FILE

@@ -14,6 +14,7 @@ from etcd_resize.aws import format_aws_error, paginate
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, MEMBER_NUMBERS
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud import networks
@@ -52,7 +53,7 @@ def find_snapshot_and_build_new_stack_parameters(
     The user's ``assignments`` take precedence. Raise CommandError if the bucket cannot be read, or is in another
     region.
     """
-    bucket, _, key = address.removeprefix("s3://").partition("/")
+    bucket, key = parse_s3_uri(address)
     if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
         return [f"RestoreFrom={address}", *assignments]
     s3 = account.client("s3")
@@ -116,7 +117,7 @@ def validate_snapshot_location(location: str) -> None:
             " stack's region, and restore it from there:\n"
             f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db"
         )
-    if not BUCKET_NAME_PATTERN.fullmatch(location.removeprefix("s3://").partition("/")[0]):
+    if not BUCKET_NAME_PATTERN.fullmatch(parse_s3_uri(location).bucket):
         raise CommandError(
             f"{location!r} is not a location in S3: name a snapshot like s3://my-bucket/etcd/snapshots/monday.db,"
             " as etcd-resize snapshot --list prints them"
@@ -128,7 +129,7 @@ def require_single_snapshot_uri(uri: str, stack: str) -> None:
 
     A restore into an existing stack needs the URI of one snapshot.
     """
-    if "/" not in uri.removeprefix("s3://").rstrip("/") or uri.endswith("/"):
+    if not parse_s3_uri(uri).key or uri.endswith("/"):
         raise CommandError(
             f"the stack {stack} exists, so name one snapshot, as etcd-resize snapshot --list prints them. If"
             " its region is lost, add --region with that of the bucket"

@@ -16,6 +16,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.cloud.account import Account
@@ -96,7 +97,7 @@ class StateWriter:
         """
         if not uri.startswith("s3://"):
             return ()
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         document = base_user_data.decode_document(
             self._account.client("s3").get_object(Bucket=bucket, Key=key)["Body"].read()
         )

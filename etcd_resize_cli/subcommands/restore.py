@@ -6,6 +6,7 @@ import argparse
 import os
 
 from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
 from etcd_resize_cli.cloud.account import Account
@@ -162,7 +163,7 @@ def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
         raise CommandError(
             f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"
         )
-    bucket, _, key = arguments.snapshot.removeprefix("s3://").partition("/")
+    bucket, key = parse_s3_uri(arguments.snapshot)
     if not (arguments.snapshot.startswith("s3://") and bucket and key) or key.endswith("/"):
         raise CommandError(
             "--prefix needs the URI of one snapshot, as etcd-resize snapshot --list prints them"

@@ -15,6 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws.apis import LambdaFunction
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Credentials
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize_cli.errors import CommandError
 from playground.client.account import PlaygroundError
 from playground.host import tools
@@ -123,7 +124,7 @@ class TrialContext:
     def client_credentials(self) -> Credentials:
         """Return the CA's certificate, the shared client certificate and its key."""
         command = self.account.get_outputs(CLUSTER_STACK_NAME)["ClientBundleCommand"]
-        bucket, _, folder = command.partition("s3://")[2].split()[0].partition("/")
+        bucket, folder = parse_s3_uri(command.partition("s3://")[2].split()[0])
         names = ("ca.pem", "client.pem", "client-key.pem")
         objects = (
             self.account.client("s3").get_object(Bucket=bucket, Key=f"{folder}{name}") for name in names

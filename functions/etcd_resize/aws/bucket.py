@@ -42,6 +42,7 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.replacement import Outages, RefreshRecord
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.snapshot_names import get_time_taken, is_split_snapshot
 from etcd_resize.model.snapshots import (
@@ -506,7 +507,7 @@ class SnapshotStore(ObjectStore):
 
     def download_snapshot(self, snapshot: StoredSnapshot, path: str) -> None:
         """Download a snapshot to the file at ``path``."""
-        bucket, _, key = snapshot.uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(snapshot.uri)
         with self._translate_errors(f"fetch {key}"):
             self._s3.download_file(bucket, key, path)
 
@@ -539,7 +540,7 @@ class SnapshotStore(ObjectStore):
 
     def presign_get(self, uri: str) -> str:
         """Return a presigned download URL for the S3 object. The URL is valid for ``PRESIGNED_URL_SECONDS``."""
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         return self._presign(bucket, key)
 
     def presign_put(self, key: str) -> str:
@@ -551,7 +552,7 @@ class SnapshotStore(ObjectStore):
 
         The object can be in any bucket.
         """
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         with translate_aws_errors(f"read {uri}", "check BaseUserData", [USERS_OBJECT]):
             return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read(max_bytes))
 
@@ -607,7 +608,7 @@ class KeyStore(ObjectStore):
 
         The function may not list the user's bucket, so S3 usually denies access to a missing object instead.
         """
-        bucket, _, key = location.partition("/")
+        bucket, key = parse_s3_uri(location)
         with translate_aws_errors(f"read {location}", "check that this object exists", [USERS_OBJECT]):
             try:
                 return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read())

@@ -15,6 +15,7 @@ from etcd_resize.aws.multipart import SourceObject, copy_object
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.denials import DenialHint
+from etcd_resize.model.s3_uris import parse_s3_uri
 
 S3_MANAGED_ENCRYPTION = {"ServerSideEncryption": "AES256"}
 """Copies are encrypted with S3-managed keys, because a KMS key could be lost together with the region."""
@@ -64,7 +65,7 @@ class CopyBucket:
 
     def copy_object(self, uri: str, key: str) -> None:
         """Copy the object at ``uri`` (``s3://bucket/key``) to ``key`` in this bucket, including its metadata."""
-        bucket, _, source_key = uri.removeprefix("s3://").partition("/")
+        bucket, source_key = parse_s3_uri(uri)
         destination = {"Bucket": self._name, "Key": key}
         with self._translate_errors(f"copy {uri} to"):
             head = self._s3.head_object(Bucket=bucket, Key=source_key)

@@ -19,6 +19,8 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.model.s3_uris import parse_s3_uri
+
 PART_BYTES = 16 * 1024 * 1024
 STREAM_PART_BYTES = 8 * 1024 * 1024
 MAX_PENDING_PARTS = 4
@@ -50,7 +52,7 @@ class SourceObject:
 
     def build_copy_parameters(self) -> dict[str, Any]:
         """Return the parameters with which S3 copies from this object, unless it has changed."""
-        bucket, _, key = self.uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(self.uri)
         return {"CopySource": {"Bucket": bucket, "Key": key}, "CopySourceIfMatch": self.etag}
 
     def build_range_parameters(self, offset: int, max_length: int) -> dict[str, Any]:

@@ -26,6 +26,7 @@ from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
 from etcd_resize.model.denials import USERS_OBJECT
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.s3_uris import get_file_name, parse_s3_uri
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import (
@@ -109,7 +110,7 @@ class RestoreFolder(SnapshotStore):
         Only small ranges of the object are read, so the result has no checksum. The snapshot can be in any bucket.
         Raises Refused if that bucket is not in the function's region.
         """
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         own_region, bucket_region = self._s3.meta.region_name, get_bucket_region(self._s3, bucket)
         if bucket_region not in {"", own_region}:
             raise Refused(
@@ -208,14 +209,14 @@ class RestoreFolder(SnapshotStore):
 
     def _describe_object(self, uri: str) -> SourceObject:
         """Read an object's ETag and size. This uses GET, because the response to HEAD does not explain a denial."""
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         response = self._s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
         response["Body"].read()
         size = int(response["ContentRange"].rpartition("/")[2])
         return SourceObject(uri, response["ETag"], size, response.get("ServerSideEncryption", ""))
 
     def _stream_object(self, uri: str) -> Iterator[bytes]:
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        bucket, key = parse_s3_uri(uri)
         yield from self._s3.get_object(Bucket=bucket, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
 
 
@@ -227,7 +228,7 @@ def _build_prepared_snapshot_key(cluster: str, original: RestoreSnapshot, edit: 
     """
     content = original.sha256, sorted(edit.revoked_leases), edit.deletions, sorted(edit.puts.items())
     digest = hashlib.sha256(repr(content).encode()).hexdigest()
-    return f"{cluster}/restore/{digest[:16]}/{original.uri.rpartition('/')[2]}"
+    return f"{cluster}/restore/{digest[:16]}/{get_file_name(original.uri)}"
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
+from etcd_resize.model.s3_uris import get_file_name
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.plans import (
     parse_snapshot_time,
@@ -149,8 +150,8 @@ class RestoreSources:
         Raises Refused if the only sources are snapshots that cannot be restored.
         """
         # A repair does not start from the copies that a failed deletion has made, which have other names.
-        file_name = last_recovery.snapshot_uri.rpartition("/")[2]
-        originals = [uri for uri in uris if uri.rpartition("/")[2] == file_name and parse_snapshot_time(uri)]
+        file_name = get_file_name(last_recovery.snapshot_uri)
+        originals = [uri for uri in uris if get_file_name(uri) == file_name and parse_snapshot_time(uri)]
         last_recovery = replace_origin_if_unreadable(self.services, last_recovery, originals)
         snapshots = [
             describe_snapshot_as_source(self.services, uri)

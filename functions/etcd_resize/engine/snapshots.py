@@ -13,6 +13,7 @@ from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.instance_status import DATABASE_FILE
 from etcd_resize.model.membership import Member
+from etcd_resize.model.s3_uris import get_file_name
 
 logger = logging.getLogger(__name__)
 
@@ -70,7 +71,7 @@ def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadl
     """
     while True:
         newest = services.snapshots.find_newest_snapshot(cluster)
-        if newest and newest[1].rpartition("/")[2].startswith(f"{name_prefix}-"):
+        if newest and get_file_name(newest[1]).startswith(f"{name_prefix}-"):
             return newest[1]
         if services.clock.monotonic() >= deadline:
             return ""

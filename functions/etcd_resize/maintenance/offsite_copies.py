@@ -17,6 +17,7 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.model.records import State
+from etcd_resize.model.s3_uris import get_file_name
 from etcd_resize.model.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
 from etcd_resize.model.stack_description import parse_stack_name
 
@@ -92,7 +93,9 @@ def copy_snapshot(stack: ManagedStack, snapshot: str) -> None:
     started_at = services.clock.time()
     if not bucket_name:
         return
-    key = f"{get_offsite_key_prefix(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"
+    key = (
+        f"{get_offsite_key_prefix(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{get_file_name(snapshot)}"
+    )
     try:
         services.open_copy_bucket(bucket_name).copy_object(snapshot, key)
         problem = ""

@@ -15,6 +15,8 @@ from datetime import UTC, datetime
 from itertools import takewhile
 from typing import NamedTuple
 
+from etcd_resize.model.s3_uris import get_file_name
+
 _FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
 _SPLIT_PREFIX, _PARTIAL_PREFIX = f"{_FINAL_PREFIX}split-", f"{_FINAL_PREFIX}partial-"
 _TIMESTAMP_PATTERN = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
@@ -47,7 +49,7 @@ def format_split_name_prefix(now: float) -> str:
 
 def is_split_snapshot(uri: str) -> bool:
     """Return whether a snapshot has the data of a diverged member, so that it never counts as the newest one."""
-    return uri.rpartition("/")[2].startswith(_SPLIT_PREFIX)
+    return get_file_name(uri).startswith(_SPLIT_PREFIX)
 
 
 def format_partial_name_prefix(now: float) -> str:
@@ -57,12 +59,12 @@ def format_partial_name_prefix(now: float) -> str:
 
 def is_partial(uri: str) -> bool:
     """Return whether a snapshot may lack writes that the cluster had acknowledged at the time in its name."""
-    return uri.rpartition("/")[2].startswith(_PARTIAL_PREFIX)
+    return get_file_name(uri).startswith(_PARTIAL_PREFIX)
 
 
 def is_permanent(uri: str) -> bool:
     """Return whether a snapshot has one of the names that the stack uses to keep it from expiring."""
-    return uri.rpartition("/")[2].startswith(_FINAL_PREFIX)
+    return get_file_name(uri).startswith(_FINAL_PREFIX)
 
 
 def format_copy_name(uri: str, revision: int, deleted_at: float) -> str:
@@ -72,7 +74,7 @@ def format_copy_name(uri: str, revision: int, deleted_at: float) -> str:
     snapshot, and is therefore marked as partial. An unknown time becomes the epoch.
     """
     name = parse_name(uri)
-    stem = uri.rpartition("/")[2].removesuffix(".db").removeprefix(_FINAL_PREFIX)
+    stem = get_file_name(uri).removesuffix(".db").removeprefix(_FINAL_PREFIX)
     if name:
         return (_FINAL_PREFIX if name.time.timestamp() < int(deleted_at) else _PARTIAL_PREFIX) + stem
     return format_name(format_partial_name_prefix(extract_time(uri)), revision, "copy")
@@ -83,7 +85,7 @@ def is_same_or_copy(uri: str, original: str) -> bool:
     copy_names = (
         format_copy_name(original, extract_revision(uri), deleted_at) for deleted_at in (0, sys.maxsize)
     )
-    return uri.rpartition("/")[2] in {original.rpartition("/")[2], *(f"{name}.db" for name in copy_names)}
+    return get_file_name(uri) in {get_file_name(original), *(f"{name}.db" for name in copy_names)}
 
 
 def format_name(prefix: str, revision: int, member: str) -> str:
@@ -96,7 +98,7 @@ def format_name(prefix: str, revision: int, member: str) -> str:
 
 def parse_name(uri: str) -> SnapshotName | None:
     """Parse the snapshot name at the end of an S3 URI or key. Return None if the name has another format."""
-    if match := _SNAPSHOT_NAME_PATTERN.match(uri.rpartition("/")[2]):
+    if match := _SNAPSHOT_NAME_PATTERN.match(get_file_name(uri)):
         with suppress(ValueError):  # The digits are not a valid date.
             return SnapshotName(bool(match[1]), _parse_time(match[2]), int(match[3]))
     return None
@@ -114,7 +116,7 @@ def extract_timestamp(uri: str) -> str | None:
     Unlike ``parse_name``, this function accepts a partial snapshot, and a name without a revision, like
     ``20261220T155503Z-manual.db``. Their times prove nothing, so a repair must use ``parse_name``.
     """
-    match = _TIMESTAMP_PATTERN.match(uri.rpartition("/")[2].removeprefix(_PARTIAL_PREFIX))
+    match = _TIMESTAMP_PATTERN.match(get_file_name(uri).removeprefix(_PARTIAL_PREFIX))
     return match[2] if match else None
 
 
@@ -127,7 +129,7 @@ def extract_time(uri: str) -> float:
 
 def extract_revision(uri: str) -> int:
     """Return the revision in the name of a complete or a partial snapshot, or 0 if it has none."""
-    name = parse_name(uri.rpartition("/")[2].removeprefix(_PARTIAL_PREFIX))
+    name = parse_name(get_file_name(uri).removeprefix(_PARTIAL_PREFIX))
     return name.revision if name else 0
 
 

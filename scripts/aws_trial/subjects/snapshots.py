@@ -12,6 +12,7 @@ from etcd_resize.aws.multipart import SourceObject
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.snapshot_names import format_name_prefix
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.context import TrialContext, create_proxy_client
@@ -80,7 +81,7 @@ def _measure_snapshot_throughput(trial: TrialContext) -> None:
         trial.echo(f"Could not time a snapshot: {error}")
         return
     seconds = time.monotonic() - begin
-    bucket, _, key = uri.removeprefix("s3://").partition("/")
+    bucket, key = parse_s3_uri(uri)
     size = trial.account.client("s3").head_object(Bucket=bucket, Key=key)["ContentLength"]
     trial.facts.timed_snapshot = size, seconds
 
