@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from etcd_resize.etcd import releases
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import is_ip_address, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.specs import ADVERTISED_NAME
+from etcd_resize.model.versions import parse_minor_version
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.preview import find_replaced_member_numbers
@@ -57,7 +57,7 @@ def _describe_dns_risk(stack: Stack, after: StackParameters) -> Iterator[str]:
 def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
     """Yield a description if ``version`` belongs to a newer minor version of etcd than the stack runs."""
     running, target = map(
-        releases.parse_minor_version, (stack.outputs.get("EtcdVersion", ""), version.strip().lower())
+        parse_minor_version, (stack.outputs.get("EtcdVersion", ""), version.strip().lower())
     )
     if running and target and target > running:
         old, new = (f"{major}.{minor}" for major, minor in (running, target))

@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.versions import parse_version
 from etcd_resize_cli.errors import CommandError
 
 FULL_VERSION_PATTERN = r"[vV]?\d+\.\d+\.\d+"
@@ -21,26 +22,26 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
     supplies a checksum, like ``3.7.5#sha256=…``. They take the place of the older patch releases that are built in.
     Raise CommandError if there is no upgrade path.
     """
-    by_version = {releases.parse_version(version): version for version in versions}
+    by_version = {parse_version(version): version for version in versions}
     target = versions[-1]
-    if releases.parse_version(current) is None:
+    if parse_version(current) is None:
         raise CommandError(f"the version of the cluster is not known: its output EtcdVersion is {current!r}")
     if invalid := [
         version for version in versions if not re.fullmatch(FULL_VERSION_PATTERN, version.partition("#")[0])
     ]:
         raise CommandError(f"{invalid[0]!r} must be a full version, like 3.7.4, and not a release candidate")
     upgrade_path: list[str] = []
-    while releases.parse_version(current) != releases.parse_version(target):
+    while parse_version(current) != parse_version(target):
         step = releases.choose_next_upgrade_version(target, [current])
-        if releases.parse_version(step) == releases.parse_version(current):
+        if parse_version(step) == parse_version(current):
             raise CommandError(
                 str(
                     releases.find_version_conflict(target, [current])
                     or f"there is no upgrade path from etcd {current} to {target}"
                 )
             )
-        if releases.parse_version(step) != releases.parse_version(target):
+        if parse_version(step) != parse_version(target):
             step = releases.find_newer_patch_release(step, versions[:-1]) or step
         current = step
-        upgrade_path.append(by_version.get(releases.parse_version(step), step))
+        upgrade_path.append(by_version.get(parse_version(step), step))
     return upgrade_path

@@ -9,7 +9,6 @@ import math
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from etcd_resize.etcd.releases import parse_version
 from etcd_resize.model.recovery_preview import (
     LEASES_AUTO,
     LEASES_KEEP,
@@ -19,6 +18,7 @@ from etcd_resize.model.recovery_preview import (
     RecoverySource,
 )
 from etcd_resize.model.text import format_name
+from etcd_resize.model.versions import parse_version
 from etcd_resize_cli.repair.client_advice import MAX_NAMES_SHOWN
 
 REVISION_BUMP_VERSION = (3, 5, 10)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from itertools import cycle, pairwise
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.versions import parse_version
 
 MAX_CLUSTER_SIZE = 7
 DEFAULT_SIZES = {"resize": (1, 3, 5, 3, 1), "replace": (3,), "upgrade": (3,)}
@@ -71,9 +72,7 @@ def find_longest_upgrade_path(available: Iterable[str]) -> list[str]:
     same length, the one that starts at the newer version is returned.
     """
     paths: list[list[str]] = []
-    for version in sorted(
-        available, key=lambda version: releases.parse_version(version) or (0, 0, 0), reverse=True
-    ):
+    for version in sorted(available, key=lambda version: parse_version(version) or (0, 0, 0), reverse=True):
         remaining_path = next(
             (path for path in paths if not releases.find_version_conflict(path[0], [version])), []
         )

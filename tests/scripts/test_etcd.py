@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.versions import parse_version
 from playground.host import tools
 from scripts.tools import etcd
 from scripts.tools.debian import UnavailableError
@@ -87,9 +88,7 @@ def test_a_version_without_a_module_is_refused(installed: Path) -> None:
 
 def test_each_minor_version_is_tested_with_the_pinned_release_or_a_later_patch() -> None:
     pinned = [series.newest for minor, series in releases.MINOR_VERSIONS.items() if minor > (3, 4)]
-    for tested, release in zip(
-        map(releases.parse_version, tools.SUPPORTED_ETCD_VERSIONS), pinned, strict=True
-    ):
+    for tested, release in zip(map(parse_version, tools.SUPPORTED_ETCD_VERSIONS), pinned, strict=True):
         assert tested
         assert (tested[:2], tested >= release) == (release[:2], True)
 

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.etcd import releases
 from etcd_resize.model.membership import (
     ProbeFailure,
     compute_quorum_size,
 )
 from etcd_resize.model.text import format_command
+from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,
@@ -369,12 +369,10 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
         return
     parameters = situation.parameters
     is_selected = parameters.etcd_version or parameters.etcd_release or parameters.etcd_image
-    configured = releases.parse_version(
-        parameters.etcd_version if is_selected else situation.recorded_version
-    )
+    configured = parse_version(parameters.etcd_version if is_selected else situation.recorded_version)
     versions = {member.version for member in situation.report.members} - {""}
-    lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")
-    running = releases.parse_version(lowest)
+    lowest = min(versions, key=lambda version: parse_version(version) or (), default="")
+    running = parse_version(lowest)
     if configured and running and running[:2] > configured[:2]:
         configured_text = ".".join(map(str, configured))
         text = (

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from etcd_resize.errors import InvalidRequest, quote_value
-from etcd_resize.etcd.releases import parse_version
 from etcd_resize.etcd.tuning import get_variable_name_for_version
 from etcd_resize.instance.instance_files import (
     JOIN_VARIABLES,
@@ -23,6 +22,7 @@ from etcd_resize.instance.instance_files import (
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.parsers import Parser, make_choice_parser, make_integer_parser, make_regex_parser
 from etcd_resize.model.text import QUOTE_CHARACTERS, describe_refused_character
+from etcd_resize.model.versions import parse_version
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
 """Pairs of an option's name in ``SUPPORTED_OPTIONS`` and its value, sorted by name."""

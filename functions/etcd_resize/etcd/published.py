@@ -18,6 +18,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance.reachability import FAKE_INTERNET_VARIABLE, retry_read
 from etcd_resize.model.specs import ArchiveChecksums
+from etcd_resize.model.versions import parse_version
 
 REQUEST_TIMEOUT_SECONDS = 5.0
 MAX_DOWNLOAD_BYTES = 65_536
@@ -103,7 +104,7 @@ def fetch_newer_releases_cached(version: str) -> ArchiveChecksums:
     is queried at most once an hour. If GitHub cannot be reached, a warning is logged, and the previous result is
     returned.
     """
-    current = releases.parse_version(version)
+    current = parse_version(version)
     if current is None:
         return {}
     fetched_at, archives = _release_cache.get(current[:2], (-CACHE_TTL_SECONDS, {}))

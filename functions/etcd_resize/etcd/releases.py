@@ -15,12 +15,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.model.specs import EtcdSource, EtcdVersion, ReleaseArchive
-
-Version: TypeAlias = tuple[int, int, int]
+from etcd_resize.model.versions import Version, parse_minor_version, parse_version
 
 FIRST_WITH_LEARNERS: Version = (3, 4, 0)
 """The first version that supports learners. Earlier versions add a voter when a learner is requested
@@ -75,20 +73,6 @@ MINOR_VERSIONS = {
 FIRST_WITH_SAFE_DEFRAGMENTATION: dict[tuple[int, int], Version] = {(3, 5): (3, 5, 23), (3, 6): (3, 6, 5)}
 """The first release of each minor version in which a member does not corrupt its data if it receives a snapshot
 during a defragmentation (https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md)."""
-
-_VERSION_PATTERN = re.compile(r"(?<![0-9.])v?([0-9]+)\.([0-9]+)\.([0-9]+)")
-
-
-def parse_version(text: str) -> Version | None:
-    """Parse a version such as ``3.5.16``. Return None if the text does not start with a version."""
-    match = _VERSION_PATTERN.match(text)
-    return (int(match[1]), int(match[2]), int(match[3])) if match else None
-
-
-def parse_minor_version(text: str) -> tuple[int, int] | None:
-    """Parse a version such as ``3.5.16`` into ``(3, 5)``. Return None if the text does not start with a version."""
-    version = parse_version(text)
-    return version[:2] if version else None
 
 
 def is_3_4(version_text: str) -> bool:

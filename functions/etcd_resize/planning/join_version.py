@@ -12,6 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.versions import parse_minor_version, parse_version
 
 
 @dataclass(frozen=True)
@@ -28,11 +29,11 @@ class NewEtcd:
 
 def describe_unrequested_change(new: NewEtcd, cluster_version: str) -> str:
     """Describe how new members could change the cluster's minor version unasked, or return an empty string."""
-    minor = releases.parse_minor_version(cluster_version)
+    minor = parse_minor_version(cluster_version)
     # A cluster without learners cannot be joined with any version, which ``find_version_conflict`` reports.
     if new.is_requested or minor is None or minor < releases.FIRST_WITH_LEARNERS[:2]:
         return ""
-    if releases.parse_minor_version(new.version) == minor:
+    if parse_minor_version(new.version) == minor:
         return ""
     other = f"etcd {new.version}" if new.version else "an etcd of unknown version"
     return (
@@ -85,8 +86,8 @@ def describe_final_upgrade(cluster_version: str, own_versions: Collection[str]) 
 
     ``cluster_version`` is the lowest version in the cluster, and ``own_versions`` are those of the members that stay.
     """
-    before = releases.parse_minor_version(cluster_version)
-    known = {parsed: version for version in own_versions if (parsed := releases.parse_version(version))}
+    before = parse_minor_version(cluster_version)
+    known = {parsed: version for version in own_versions if (parsed := parse_version(version))}
     if before is None or not known or min(known)[:2] <= before:
         return ""
     return (

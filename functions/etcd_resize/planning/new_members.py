@@ -15,6 +15,7 @@ from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import Options, format_etcd_options
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.text import format_command
+from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.rules import compute_min_volume_gib, find_quota_error
 
 VERSION_PARAMETERS = ("EtcdRelease", "EtcdImage", "EtcdVersion")
@@ -89,7 +90,7 @@ def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[Join
 
 
 def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
-    new, running = releases.parse_version(member.version), releases.parse_version(cluster.version)
+    new, running = parse_version(member.version), parse_version(cluster.version)
     if not (new and running and (error := releases.find_version_conflict(member.version, [cluster.version]))):
         return None
     text, parameter = error.problem.text, member.version_parameter

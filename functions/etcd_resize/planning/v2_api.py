@@ -13,9 +13,9 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.errors import Refused
-from etcd_resize.etcd import releases
+from etcd_resize.model.versions import Version, parse_version
 
-REMOVED_IN_VERSION: releases.Version = (3, 6, 0)
+REMOVED_IN_VERSION: Version = (3, 6, 0)
 SKIP_CHECK_SETTING = "ETCD_V2_DEPRECATION=write-only-skip-check"
 """The setting that makes etcd 3.6 tolerate v2 keys, although no client can read them there. Only the user may make
 that decision."""
@@ -32,7 +32,7 @@ def is_supported_by(version: str) -> bool:
 
     An unknown version comes from a Linux distribution, and is assumed to have the API.
     """
-    parsed = releases.parse_version(version)
+    parsed = parse_version(version)
     return parsed is None or parsed < REMOVED_IN_VERSION
 
 

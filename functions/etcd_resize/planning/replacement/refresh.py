@@ -24,6 +24,7 @@ from etcd_resize.model.plan import (
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.replacement import RefreshRecord
 from etcd_resize.model.stack_description import StackDescription
+from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
     find_self_update_problem,
@@ -214,7 +215,7 @@ def _plan_wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
     parameters = state.stack.parameters
     source = parameters.get("EtcdRelease") or parameters.get("EtcdImage")
     name = releases.extract_version_from_url(source) if source else parameters.get("EtcdVersion", "").strip()
-    new_version, running_version = releases.parse_version(name), releases.parse_version(state.view.version)
+    new_version, running_version = parse_version(name), parse_version(state.view.version)
     if new_version is None or running_version is None or new_version[:2] == running_version[:2]:
         return None
     current = state.view.version
