@@ -21,6 +21,7 @@ from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.report import UNAVAILABLE, HealthReport, StoredMember
 from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.versions import parse_release_number
 from etcd_resize.planning.deletion import (
     DeletionEvidence,
     DeletionPlan,
@@ -200,8 +201,7 @@ def _estimate_revision(uri: str, uris: Sequence[str]) -> int:
 def _read_release(account: Account, stack: Stack) -> tuple[int, ...]:
     """Return the release of the stack's functions. An unknown one sorts first, so that nothing is expected of it."""
     with denials.skip_on_error("find the stack's release", ValueError):
-        release = get_template_release(fetch_processed_template(account, stack.id)) or "0"
-        return tuple(map(int, release.split(".")))
+        return parse_release_number(get_template_release(fetch_processed_template(account, stack.id)))
     return ()
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
+from contextlib import suppress
 
+from etcd_resize.model.versions import parse_release_number
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -33,17 +34,18 @@ def find_release_change(account: Account, stack: Stack) -> tuple[str, str] | Non
     with denials.skip_on_error("compare the releases"):
         body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
         # boto3 deserializes JSON templates.
-        deployed = _parse_release(body if isinstance(body, str) else json.dumps(body))
-    bundled = _parse_release(release_files.read_template_text(release_files.MAIN_TEMPLATE_NAME))
+        deployed = _find_release(body if isinstance(body, str) else json.dumps(body))
+    bundled = _find_release(release_files.read_template_text(release_files.MAIN_TEMPLATE_NAME))
     return None if deployed == bundled else (deployed, bundled)
 
 
 def _describe_release_change(name: str, deployed: str, bundled: str) -> str:
-    if _split_version(deployed) > _split_version(bundled):
-        return (
-            f"Warning: {name} has release {deployed}, so it will refuse release {bundled}, which this command deploys."
-            " Install the newer etcd-resize."
-        )
+    with suppress(ValueError):  # The deployed release is unknown.
+        if parse_release_number(deployed) > parse_release_number(bundled):
+            return (
+                f"Warning: {name} has release {deployed}, so it will refuse release {bundled}, which this command"
+                " deploys. Install the newer etcd-resize."
+            )
     origin = "an unknown release" if deployed == UNKNOWN_RELEASE else f"release {deployed}"
     return (
         f"Note: this deployment also updates {name} from {origin} to release {bundled} of etcd-resize. A stack cannot"
@@ -51,9 +53,5 @@ def _describe_release_change(name: str, deployed: str, bundled: str) -> str:
     )
 
 
-def _parse_release(template: str) -> str:
+def _find_release(template: str) -> str:
     return match[1] if (match := RELEASE_VERSION_PATTERN.search(template)) else UNKNOWN_RELEASE
-
-
-def _split_version(release: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", release)]

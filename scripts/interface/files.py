@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 import yaml
 
+from etcd_resize.model.versions import parse_release_number
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
@@ -35,11 +36,6 @@ def list_backward_compatible_release_archives() -> list[Path]:
 def get_archive_version(archive: Path) -> str:
     """Return the version number in the file name of a release archive."""
     return archive.name.removesuffix(ARCHIVE_SUFFIX)
-
-
-def parse_release_number(number: str) -> tuple[int, ...]:
-    """Parse a number like ``0.10.0`` for comparisons. As text, it would sort before ``0.9.0``."""
-    return tuple(map(int, number.split(".")))
 
 
 def read_archive_files(archive: Path) -> dict[str, str]:

@@ -18,6 +18,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import State
+from etcd_resize.model.versions import parse_release_number
 
 _FIRST_RELEASE_WITH_IMPORT = (0, 8)
 
@@ -54,7 +55,7 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
         return
     before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
     _check_location_change(before, after, is_restored=bool(stack.settings.restore_from))
-    previous_release = tuple(map(int, before.get("Release", "0").split(".")))
+    previous_release = parse_release_number(before.get("Release", ""))
     if is_import and previous_release < min(stack.settings.template_release, _FIRST_RELEASE_WITH_IMPORT):
         # A rollback would return to functions that may be unable to read the stored settings.
         raise Refused(

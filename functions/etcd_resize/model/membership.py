@@ -16,6 +16,7 @@ from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import TextValue, json_keys
 from etcd_resize.model.text import format_name
+from etcd_resize.model.versions import parse_version
 
 PEER_PORT = 2380
 CLIENT_PORT = 2379
@@ -373,7 +374,7 @@ class ClusterView:
     def version(self) -> str:
         """Return the lowest etcd version among the members that responded."""
         versions = [member.health.version for member in self.members if member.health.version]
-        return min(versions, key=_parse_version_numbers, default="")
+        return min(versions, key=lambda version: parse_version(version) or (), default="")
 
     @property
     def revision(self) -> int:
@@ -399,10 +400,6 @@ class ClusterView:
     def find_member_by_name(self, name: str) -> Member | None:
         """Return the member with the given name, or None."""
         return next((member for member in self.members if member.name == name), None)
-
-
-def _parse_version_numbers(version: str) -> tuple[int, ...]:
-    return tuple(int(part) for part in version.partition("-")[0].split(".") if part.isdigit())
 
 
 @json_keys(member_id="member", certificate_expiry="ends")

@@ -154,9 +154,8 @@ def select_certificates_to_revoke(
 
 def get_crl_capacity(state: State) -> int:
     """Return up to how many entries clients can be revoked. The agents of other stacks' members may be old."""
-    releases = [managed.launch_settings["Release"] or "0" for managed in state.members]
     has_legacy_agents = state.external_endpoints or any(
-        tuple(map(int, release.split("."))) < FIRST_RELEASE_WITH_LARGE_COMMANDS for release in releases
+        managed.release < FIRST_RELEASE_WITH_LARGE_COMMANDS for managed in state.members
     )
     return MAX_REVOKED_CERTIFICATES_FOR_LEGACY_AGENTS if has_legacy_agents else MAX_REVOKED_CERTIFICATES
 

@@ -9,6 +9,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from etcd_resize.model.versions import parse_release_number
 from playground.client.local import Playground
 from scripts import prepack
 from scripts.interface import files
@@ -36,7 +37,7 @@ class BuiltRelease:
     @property
     def version(self) -> tuple[int, ...]:
         """Return the release's number in a form that can be ordered."""
-        return files.parse_release_number(self.number)
+        return parse_release_number(self.number)
 
 
 def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltRelease:
@@ -50,7 +51,7 @@ def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltR
     playground.run_command(
         "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
     )
-    if files.parse_release_number(number) >= (0, 6):
+    if parse_release_number(number) >= (0, 6):
         # The release's `make build` does this too, so that sam need not zip the layers for each deployment.
         prepack.zip_code_and_convert_templates_to_json(build / "template.yaml")
     return BuiltRelease(number, folder, build / "template.yaml", playground)
@@ -85,7 +86,7 @@ def _lower_release_number(template: Path, number: str) -> None:
     The checkout keeps the number of the last release until the next one is made. With equal numbers, an update to the
     checkout would leave the resource ``Settings`` unchanged, whereas every real update to a new release changes it.
     """
-    major, minor, patch = files.parse_release_number(number)
+    major, minor, patch = parse_release_number(number)
     lower = (
         (major, minor, patch - 1) if patch else (major, minor - 1, 9999) if minor else (major - 1, 9999, 9999)
     )

@@ -57,7 +57,7 @@ class SurvivingMembers:
 
     def get_agent_version(self, managed: ManagedMember) -> tuple[int, ...]:
         """Return a value that is greater for a newer agent. Several releases share one version of the protocol."""
-        return (self.get_instance_status(managed).protocol, *_parse_launch_release(managed))
+        return (self.get_instance_status(managed).protocol, *managed.release)
 
     @property
     def responding_members(self) -> list[ManagedMember]:
@@ -117,18 +117,13 @@ def find_running_members(view: ClusterView | None, survivors: SurvivingMembers) 
     ]
 
 
-def _parse_launch_release(managed: ManagedMember) -> tuple[int, ...]:
-    """Return the release of etcd-resize that has launched the member's instance, or ``(0,)`` if it is unknown."""
-    return tuple(map(int, (managed.launch_settings["Release"] or "0").split(".")))
-
-
 def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
     """Return an error if any member's instance does not support the command to stop etcd, or else None.
 
     The command is missing on instances that a release of etcd-resize before 0.5.0 has launched. ``has_quorum``
     selects the error's remedy.
     """
-    old_members = [managed for managed in members if _parse_launch_release(managed) < FIRST_RELEASE_WITH_STOP]
+    old_members = [managed for managed in members if managed.release < FIRST_RELEASE_WITH_STOP]
     if not old_members:
         return None
     remedy = (

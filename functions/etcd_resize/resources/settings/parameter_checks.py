@@ -12,6 +12,7 @@ from etcd_resize.model.instances import ImageDescription
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize.model.text import format_command
+from etcd_resize.model.versions import parse_release_number
 from etcd_resize.planning.rules import (
     RESTORE_FROM_OFF,
     find_restore_uri_of_failed_stack,
@@ -26,8 +27,8 @@ def check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings 
 
     This release may not understand the state that the newer one has stored.
     """
-    deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
-    if tuple(map(int, deployed_release.split("."))) > settings.template_release:
+    deployed_release = dict(previous.properties).get("Release", "") if previous else ""
+    if parse_release_number(deployed_release) > settings.template_release:
         this_release = ".".join(map(str, settings.template_release))
         raise Refused(
             f"this stack was deployed with release {deployed_release}, and this is release {this_release}",
