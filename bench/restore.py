@@ -30,7 +30,7 @@ from playground.host import tools
 from playground.host.threads import StoppableThread
 from playground.load.client_bundle import get_bucket_name
 from playground.load.world import World
-from playground.server.forked_process import FORK_SERVER_SCRIPT
+from playground.server.aws_lambda.forked_process import FORK_SERVER_SCRIPT
 
 RESTORE_LINE = "restore of {members} x {megabytes} MB, round {round}, {way}: longest gap {gap_seconds:.1f} s"
 SAMPLE_SECONDS = 0.2

@@ -36,28 +36,20 @@ from playground.machines.machines import BootableMachine, LaunchSpec, MachineMan
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
-from playground.server import (
-    alarms,
-    denials,
-    ec2,
-    eventual_consistency,
-    hooks,
-    iam_tags,
-    lambda_quotas,
-    omissions,
-    parts,
-    secrets_manager,
-    speedups,
-    vpc,
-)
+from playground.server import hooks, internals, omissions, secrets_manager, speedups
 from playground.server.account_limits_api import AccountLimitsMiddleware
-from playground.server.call_log import CallLogMiddleware
-from playground.server.engine import Engine
-from playground.server.lambda_faults import LambdaFaultMiddleware
-from playground.server.large_responses import LargeResponseMiddleware
-from playground.server.resolver import Resolver
-from playground.server.security_groups import TrafficFilter
-from playground.server.slow_dns import Propagation
+from playground.server.aws_lambda import quotas
+from playground.server.aws_lambda.faults import LambdaFaultMiddleware
+from playground.server.cloudformation import eventual_consistency
+from playground.server.cloudformation.engine import Engine
+from playground.server.cloudwatch import alarms
+from playground.server.ec2 import api, vpc
+from playground.server.ec2.traffic_filter import TrafficFilter
+from playground.server.iam import denials, tags
+from playground.server.iam.call_log import CallLogMiddleware
+from playground.server.route53.resolver import Resolver
+from playground.server.route53.slow_dns import Propagation
+from playground.server.s3.large_responses import LargeResponseMiddleware
 
 MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
 
@@ -75,7 +67,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     """Set up the machines' network, patch ministack, and serve requests until SIGTERM."""
     cleanup = ExitStack()
     # If the variable is unset, ministack deletes it after each transform, while concurrent transforms need it.
-    os.environ.setdefault("AWS_DEFAULT_REGION", parts.get_region())
+    os.environ.setdefault("AWS_DEFAULT_REGION", internals.get_region())
     control_dir = directory / "control"
     propagation = Propagation(control_dir)
     machine_factory, extra_hosts, traffic_filter = cleanup.enter_context(
@@ -85,12 +77,12 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
     speedups.install_speedups()
     hooks.install_engine(Engine(journal))
-    hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
+    hooks.install_ec2(api.Ec2(machines, control_dir), control_dir)
     if traffic_filter:
         traffic_filter.install()
     hooks.install_hosted_zones(propagation)
     hooks.reject_functions_in_unsupported_zones(control_dir)
-    lambda_quotas.install_quotas(control_dir)
+    quotas.install_quotas(control_dir)
     hooks.install_public_ami_ssm_parameters(control_dir / "images.json")
     hooks.patch_describe_stacks_for_ssm_parameters()
     hooks.limit_availability_zones(control_dir / "zones")
@@ -106,17 +98,17 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
     denials.install_injected_denials(control_dir)
-    iam_tags.patch_responses_to_escape_tags()
+    tags.patch_responses_to_escape_tags()
     omissions.patch_responses_to_omit_empty_fields(control_dir)
     eventual_consistency.install_eventual_consistency(control_dir)
     for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
-        with parts.request_scope(parts.get_account_id(), region):
+        with internals.request_scope(internals.get_account_id(), region):
             vpc.set_up_default_vpc(network, first_subnet, directory / "cloud" / f"network-{region}.json")
 
     def shut_down() -> None:
         machines.terminate_all()
         cleanup.close()
-        parts.lambda_runtime.reset()
+        internals.lambda_runtime.reset()
         os._exit(0)  # There is no state to save, and a normal exit would wait for blocked threads.
 
     call_journal = Journal(directory / "cloud/calls.jsonl")

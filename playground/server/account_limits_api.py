@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from pathlib import Path
 
-from playground.server import limits, parts
-from playground.server.call_log import (
+from playground.server import internals, limits
+from playground.server.iam.call_log import (
     JSON_CONTENT_TYPE,
     SIGV4_CREDENTIAL_PATTERN,
     App,
@@ -81,14 +81,16 @@ def _build_response(document: Message) -> Response:
 
 def _build_denial(service: str, scope: Message, headers: Mapping[str, str], body: bytes) -> Response:
     """Build the response with which a service reports that a service control policy denies a request."""
-    action = parts.iam_actions.extract_iam_action(service, scope["method"], scope["path"], headers, body, {})
-    response: Response = parts.iam_actions.access_denied_response(
+    action = internals.iam_actions.extract_iam_action(
+        service, scope["method"], scope["path"], headers, body, {}
+    )
+    response: Response = internals.iam_actions.access_denied_response(
         service,
         "",
         "",
-        parts.new_uuid(),
+        internals.new_uuid(),
         error_code={"ec2": "UnauthorizedOperation", "ssm": "AccessDeniedException"}.get(service, ""),
-        message=f"User: arn:aws:iam::{parts.get_account_id()}:user/playground is not authorized to perform:"
+        message=f"User: arn:aws:iam::{internals.get_account_id()}:user/playground is not authorized to perform:"
         f" {action} with an explicit deny in a service control policy",
         headers=headers,
     )

@@ -39,7 +39,7 @@ The following files apply to the whole account:
     image-sizes         Each line has an image ID, and the minimum size of its root volume in GiB. The default is 8.
     company-dns         If the file has any line, the VPC uses custom name servers that resolve no private zone.
     slow-dns            How many seconds a change in Route 53 is pending. While the file exists, the VPC's resolver also
-                        caches records and misses. See `slow_dns.py`.
+                        caches records and misses. See `route53/slow_dns.py`.
     alarms              If the file has a line, CloudWatch evaluates its alarms. The line can give the number of
                         seconds by which CloudWatch's clock is ahead.
     throttle            Each line names a function. Its next invocation is rejected with status 429, and the line is
@@ -49,8 +49,8 @@ The following files apply to the whole account:
     omit-optional       CloudFormation also omits the fields that AWS documents as optional. See `omissions.py`.
     eventual-consistency
                         DescribeStacks gives outdated answers, and omits the outputs in every status that is in progress
-                        or has failed. See `eventual_consistency.py`.
-    security-groups     Security groups filter the traffic of container machines. See `security_groups.py`.
+                        or has failed. See `cloudformation/eventual_consistency.py`.
+    security-groups     Security groups filter the traffic of container machines. See `ec2/traffic_filter.py`.
     cold                The functions that get a new process for each event.
     published           An additional etcd version that GitHub offers, and the version whose binaries are in its
                         archive.
@@ -62,7 +62,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from playground.server.stack import Stack
+from playground.server.cloudformation.stack import Stack
 
 
 class ControlFiles:

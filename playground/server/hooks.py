@@ -1,4 +1,4 @@
-"""Monkey-patch ministack to behave more like AWS. `service_roles.py` patches further API actions."""
+"""Monkey-patch ministack to behave more like AWS. `iam/service_roles.py` patches further API actions."""
 
 from __future__ import annotations
 
@@ -17,21 +17,16 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.machines import images
-from playground.server import (
-    alarms,
-    authorization,
-    function_environment,
-    limits,
-    nat,
-    parts,
-    service_roles,
-    vpc,
-    zones,
-)
-from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_security_group
-from playground.server.engine import Engine, store_template_and_parameters
-from playground.server.slow_dns import Propagation
-from playground.server.stack import Record
+from playground.server import internals, limits
+from playground.server.aws_lambda import function_environment
+from playground.server.cloudformation.engine import Engine, store_template_and_parameters
+from playground.server.cloudwatch import alarms
+from playground.server.ec2 import nat, vpc
+from playground.server.ec2.api import REPLACING_PROPERTIES, Ec2, delete_security_group
+from playground.server.iam import authorization, service_roles
+from playground.server.internals import Record
+from playground.server.route53 import hosted_zones
+from playground.server.route53.slow_dns import Propagation
 
 MAX_LONG_POLL_SECONDS = 25.0
 """The longest time for which a response to a waiter is delayed. It is shorter than any client's read timeout."""
@@ -94,13 +89,13 @@ def install_engine(engine: Engine) -> None:
     Further patches make change sets, conditions, parameters, service roles and generated names behave as on AWS.
     """
     operations = _EngineAdapter(engine)
-    for module in (parts.stack_operations, parts.changesets, parts.handlers):
+    for module in (internals.stack_operations, internals.changesets, internals.handlers):
         module._deploy_stack_async = operations.deploy
         module._delete_stack_async = operations.delete
-    parts.handlers._roll_back_operation = operations.roll_back
-    parts.handlers._continue_update_rollback_async = operations.continue_rollback
+    internals.handlers._roll_back_operation = operations.roll_back
+    internals.handlers._continue_update_rollback_async = operations.continue_rollback
     # By default, ministack only checks a stack's capabilities if it also checks permissions.
-    parts.handlers._capabilities_enforced = lambda: True
+    internals.handlers._capabilities_enforced = lambda: True
     _patch_cancel_update(engine)
     _patch_continue_rollback(engine)
     _reject_change_sets_unless_updatable()
@@ -140,7 +135,7 @@ class _EngineAdapter:
     ) -> None:
         """Create or update a stack."""
         verb = "UPDATE" if is_update else "CREATE"
-        record = parts.stacks[stack_name]
+        record = internals.stacks[stack_name]
         previous = previous_stack if is_update else None
         if imports:
             self._engine.fail_stack_with_internal_error(
@@ -193,14 +188,14 @@ class _EngineAdapter:
     async def _run_in_thread(self, stack_name: str, verb: str, operation: Callable[[], None]) -> None:
         """Run an engine operation in its own thread, and fail the stack if the operation raises an exception."""
         try:
-            await parts.run_reentrant(operation, thread_name=f"stack-{stack_name}")
+            await internals.run_reentrant(operation, thread_name=f"stack-{stack_name}")
         except Exception as error:  # noqa: BLE001 - the stack must not stay in progress forever
             self._engine.fail_stack_with_internal_error(stack_name, verb, error)
 
 
 def _patch_cancel_update(engine: Engine) -> None:
     """Make CancelUpdateStack cancel the engine's update, after ministack has validated the request."""
-    original_action = parts.handlers._ACTION_HANDLERS["CancelUpdateStack"]
+    original_action = internals.handlers._ACTION_HANDLERS["CancelUpdateStack"]
 
     def cancel_update(parameters: Record) -> Any:
         response = original_action(parameters)
@@ -208,17 +203,17 @@ def _patch_cancel_update(engine: Engine) -> None:
             engine.cancel_update(parameters["StackName"][0])
         return response
 
-    parts.handlers._ACTION_HANDLERS["CancelUpdateStack"] = cancel_update
+    internals.handlers._ACTION_HANDLERS["CancelUpdateStack"] = cancel_update
 
 
 def _patch_continue_rollback(engine: Engine) -> None:
     """Make ContinueUpdateRollback reject a nested stack, and accept the resources that the engine can skip."""
-    original_action = parts.handlers._ACTION_HANDLERS["ContinueUpdateRollback"]
+    original_action = internals.handlers._ACTION_HANDLERS["ContinueUpdateRollback"]
 
     def continue_rollback(parameters: Record) -> Any:
         stack = _find_stack_record(parameters["StackName"][0])
         if "ParentId" in stack:
-            return parts.handlers._error(
+            return internals.handlers._error(
                 "ValidationError", "ContinueUpdateRollback cannot be invoked on child stacks"
             )
         if stack.get("StackStatus") == "UPDATE_ROLLBACK_FAILED":
@@ -226,7 +221,7 @@ def _patch_continue_rollback(engine: Engine) -> None:
             stack["_rollback_failed"] = dict.fromkeys(engine.list_skippable_resources(stack["StackId"]))
         return original_action(parameters)
 
-    parts.handlers._ACTION_HANDLERS["ContinueUpdateRollback"] = continue_rollback
+    internals.handlers._ACTION_HANDLERS["ContinueUpdateRollback"] = continue_rollback
 
 
 def _reject_change_sets_unless_updatable() -> None:
@@ -234,7 +229,7 @@ def _reject_change_sets_unless_updatable() -> None:
 
     Otherwise, two concurrent deployments of the same stack would both succeed.
     """
-    actions = parts.handlers._ACTION_HANDLERS
+    actions = internals.handlers._ACTION_HANDLERS
     create, execute = actions["CreateChangeSet"], actions["ExecuteChangeSet"]
 
     def check_updatable(stack: Record) -> Any:
@@ -244,7 +239,7 @@ def _reject_change_sets_unless_updatable() -> None:
         if state in {*UPDATABLE_STATUSES, "DELETE_COMPLETE"}:
             return None
         message = f"Stack:{stack['StackId']} is in {state} state and can not be updated."
-        return parts.handlers._error("ValidationError", message)
+        return internals.handlers._error("ValidationError", message)
 
     def create_change_set(parameters: Record) -> Any:
         stack = _find_stack_record(parameters["StackName"][0])
@@ -253,7 +248,7 @@ def _reject_change_sets_unless_updatable() -> None:
 
     def execute_change_set(parameters: Record) -> Any:
         name, stack = parameters["ChangeSetName"][0], parameters.get("StackName", [""])[0]
-        _, change_set = parts.changesets._find_change_set(name, stack)
+        _, change_set = internals.changesets._find_change_set(name, stack)
         is_update = change_set and change_set.get("ChangeSetType", "UPDATE") == "UPDATE"
         return (is_update and check_updatable(_find_stack_record(change_set["StackId"]))) or execute(
             parameters
@@ -264,13 +259,13 @@ def _reject_change_sets_unless_updatable() -> None:
 
 def _keep_deleted_stacks() -> None:
     """Patch ministack to keep a deleted stack accessible by its ID after a new stack reuses its name."""
-    actions = parts.handlers._ACTION_HANDLERS
+    actions = internals.handlers._ACTION_HANDLERS
 
     def wrap_create_action(create: Callable[[Record], Any]) -> Callable[[Record], Any]:
         def preserve_and_create(parameters: Record) -> Any:
-            deleted = parts.stacks.get(parameters["StackName"][0]) or {}
+            deleted = internals.stacks.get(parameters["StackName"][0]) or {}
             if deleted.get("StackStatus") == "DELETE_COMPLETE":
-                parts.stacks[deleted["StackId"]] = deleted
+                internals.stacks[deleted["StackId"]] = deleted
             return create(parameters)
 
         return preserve_and_create
@@ -280,7 +275,9 @@ def _keep_deleted_stacks() -> None:
 
 def _find_stack_record(name_or_id: str) -> Record:
     """Return the record of a stack, or an empty dictionary if there is no such stack."""
-    matches = (stack for name, stack in parts.stacks.items() if name_or_id in (name, stack.get("StackId")))
+    matches = (
+        stack for name, stack in internals.stacks.items() if name_or_id in (name, stack.get("StackId"))
+    )
     return next(matches, {})
 
 
@@ -291,9 +288,9 @@ def _fail_stack_if_properties_invalid(
 
     Return True if the operation was marked as failed.
     """
-    conditions = parts.evaluate_conditions(template, parameters, record["StackName"])
+    conditions = internals.evaluate_conditions(template, parameters, record["StackName"])
     definitions = template.get("Resources", {})
-    has_failed: bool = parts.fail_property_validation(
+    has_failed: bool = internals.fail_property_validation(
         record,
         record["StackId"],
         record["StackName"],
@@ -314,14 +311,14 @@ def _enable_intrinsic_functions_in_conditions() -> None:
     ministack itself supports only Ref and Fn::Select. The stack's name is available during a deployment, but not
     while ministack compares templates for a change set.
     """
-    evaluate = parts.evaluate_conditions
+    evaluate = internals.evaluate_conditions
 
     def resolve_and_evaluate(template: Record, parameters: Record, name: str = "") -> dict[str, bool]:
         def resolve_functions(value: Any) -> Any:
             if isinstance(value, list):
                 return [resolve_functions(element) for element in value]
             if isinstance(value, dict) and NATIVE_CONDITION_FUNCTIONS.isdisjoint(value):
-                return parts.resolve_references(
+                return internals.resolve_references(
                     value, {}, parameters, {}, template.get("Mappings", {}), name, ""
                 )
             if isinstance(value, dict):
@@ -335,18 +332,18 @@ def _enable_intrinsic_functions_in_conditions() -> None:
         evaluated: dict[str, bool] = evaluate({**template, "Conditions": conditions}, parameters)
         return evaluated
 
-    for module in (parts.changesets, parts.handlers, parts.stack_operations):
+    for module in (internals.changesets, internals.handlers, internals.stack_operations):
         module._evaluate_conditions = resolve_and_evaluate
-    parts.evaluate_conditions = resolve_and_evaluate  # The engine and nested stacks call this.
+    internals.evaluate_conditions = resolve_and_evaluate  # The engine and nested stacks call this.
 
 
 def _apply_conditions_to_change_sets() -> None:
     """Patch ministack, so that a change set also lists the resources that a changed condition adds or removes."""
-    resolve = parts.changesets._resolve_props_for_diff
+    resolve = internals.changesets._resolve_props_for_diff
 
     def resolve_active_resources(template: Record, parameters: Record, *names: str) -> Record:
         resolved = dict(resolve(template, parameters, *names))
-        conditions = parts.evaluate_conditions(template, parameters) if template else {}
+        conditions = internals.evaluate_conditions(template, parameters) if template else {}
         resolved["Resources"] = {
             logical_id: definition
             for logical_id, definition in resolved.get("Resources", {}).items()
@@ -354,7 +351,7 @@ def _apply_conditions_to_change_sets() -> None:
         }
         return resolved
 
-    parts.changesets._resolve_props_for_diff = resolve_active_resources
+    internals.changesets._resolve_props_for_diff = resolve_active_resources
 
 
 def _patch_parameter_validation() -> None:
@@ -364,7 +361,7 @@ def _patch_parameter_validation() -> None:
     string. VPCs and subnets that do not exist are rejected. A missing SSM parameter is reported with
     CloudFormation's message.
     """
-    resolve = parts.changesets._resolve_parameters
+    resolve = internals.changesets._resolve_parameters
 
     def resolve_and_validate(template: Record, *arguments: Any) -> Record:
         declared = template.get("Parameters", {})
@@ -395,9 +392,9 @@ def _patch_parameter_validation() -> None:
         _check_vpc_and_subnet_parameters_exist(declared, resolved)
         return resolved
 
-    for module in (parts.changesets, parts.handlers):
+    for module in (internals.changesets, internals.handlers):
         module._resolve_parameters = resolve_and_validate
-    parts.resolve_parameters = resolve_and_validate  # Nested stacks call this.
+    internals.resolve_parameters = resolve_and_validate  # Nested stacks call this.
 
 
 def _check_vpc_and_subnet_parameters_exist(declared: Record, resolved: Record) -> None:
@@ -408,7 +405,7 @@ def _check_vpc_and_subnet_parameters_exist(declared: Record, resolved: Record) -
         if element_type not in EC2_TABLE_BY_PARAMETER_TYPE:
             continue
         for resource_id in [value] if parameter_type == element_type else value.split(","):
-            if resource_id.strip() not in getattr(parts.ec2, EC2_TABLE_BY_PARAMETER_TYPE[element_type]):
+            if resource_id.strip() not in getattr(internals.ec2, EC2_TABLE_BY_PARAMETER_TYPE[element_type]):
                 raise ValueError(
                     f"Parameter validation failed: parameter value {resource_id} for parameter name {name}"
                     " does not exist"
@@ -421,20 +418,20 @@ def _patch_nested_template_urls() -> None:
     sam builds a TemplateURL from its endpoint, which is a local address in the playground. However, `sam delete`
     only accepts real S3 addresses, and fails with a ValueError on any other.
     """
-    get_template = parts.handlers._ACTION_HANDLERS["GetTemplate"]
+    get_template = internals.handlers._ACTION_HANDLERS["GetTemplate"]
 
     def get_template_with_s3_urls(parameters: Record) -> Any:
         status, headers, body = get_template(parameters)
-        local_url = parts.gateway_url()
+        local_url = internals.gateway_url()
         return (
             status,
             headers,
             body.replace(
-                f"{local_url}/".encode(), f"https://s3.{parts.get_region()}.amazonaws.com/".encode()
+                f"{local_url}/".encode(), f"https://s3.{internals.get_region()}.amazonaws.com/".encode()
             ),
         )
 
-    parts.handlers._ACTION_HANDLERS["GetTemplate"] = get_template_with_s3_urls
+    internals.handlers._ACTION_HANDLERS["GetTemplate"] = get_template_with_s3_urls
 
 
 def _pass_parameters_to_sam_transform() -> None:
@@ -442,12 +439,12 @@ def _pass_parameters_to_sam_transform() -> None:
 
     The transform resolves some references itself, such as those in the name of a layer.
     """
-    apply_transforms = parts.apply_transforms
+    apply_transforms = internals.apply_transforms
 
     def apply_with_values(template: Record, provided: Any = None, previous: Any = None) -> Any:
         if "Transform" not in template or not (declared := template.get("Parameters")):
             return apply_transforms(template, provided, previous)
-        values = parts.templates._transform_parameters(template, provided, previous)
+        values = internals.templates._transform_parameters(template, provided, previous)
         with_values = {
             name: {**parameter, "Default": values[name]}
             if name in values and parameter.get("Type") == "String"
@@ -458,8 +455,8 @@ def _pass_parameters_to_sam_transform() -> None:
         transformed["Parameters"] = declared
         return transformed
 
-    parts.apply_transforms = parts.handlers._apply_transforms = apply_with_values
-    parts.changesets._apply_transforms = apply_with_values
+    internals.apply_transforms = internals.handlers._apply_transforms = apply_with_values
+    internals.changesets._apply_transforms = apply_with_values
 
 
 def _patch_name_truncation() -> None:
@@ -468,7 +465,7 @@ def _patch_name_truncation() -> None:
     CloudFormation cuts off the end of the stack name. ministack would truncate the logical ID, and drop the hyphen
     after it. Policy patterns such as ``*-MaintenanceRole-*`` would then match nothing.
     """
-    generate = parts.provisioners._physical_name
+    generate = internals.provisioners._physical_name
 
     def generate_truncated_name(stack: str, logical: str, *, max_len: int = 128, **options: bool) -> str:
         full_name: str = generate(
@@ -480,7 +477,7 @@ def _patch_name_truncation() -> None:
         prefix = full_name[: max_len - len(resource) - RANDOM_SUFFIX_LENGTH - 2]
         return f"{prefix}-{resource}-{full_name[-RANDOM_SUFFIX_LENGTH:]}"
 
-    parts.provisioners._physical_name = generate_truncated_name
+    internals.provisioners._physical_name = generate_truncated_name
 
 
 def _install_long_polling_and_authorization() -> None:
@@ -490,7 +487,7 @@ def _install_long_polling_and_authorization() -> None:
     MAX_LONG_POLL_SECONDS. sam's waiters poll every 15 seconds while its bucket is created, and every 30 seconds in
     `sam delete`, although the operations are much faster here. All other clients get an immediate response.
     """
-    handle = parts.cloudformation.handle_request
+    handle = internals.cloudformation.handle_request
 
     async def handle_with_long_polling(
         method: str, path: str, headers: Mapping[str, str], body: bytes, query: Record
@@ -506,13 +503,13 @@ def _install_long_polling_and_authorization() -> None:
             return error_response
         return await handle(method, path, headers, body, query)
 
-    parts.cloudformation.handle_request = handle_with_long_polling
+    internals.cloudformation.handle_request = handle_with_long_polling
 
 
 def _is_stack_in_progress(name_or_id: str) -> bool:
     return any(
         name_or_id in (name, record["StackId"]) and record["StackStatus"].endswith("_IN_PROGRESS")
-        for name, record in parts.stacks.items()
+        for name, record in internals.stacks.items()
     )
 
 
@@ -522,14 +519,14 @@ def install_ec2(ec2: Ec2, control_dir: Path) -> None:
     They cover instances, network interfaces, security groups, subnets, NAT gateways and VPC endpoints.
     """
     for resource_type, handler in ec2.build_resource_handlers().items():
-        parts.provisioners._RESOURCE_HANDLERS[resource_type] = handler
-        parts.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
-    parts.provisioners._RESOURCE_HANDLERS.update(nat.build_resource_handlers())
-    parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
+        internals.provisioners._RESOURCE_HANDLERS[resource_type] = handler
+        internals.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
+    internals.provisioners._RESOURCE_HANDLERS.update(nat.build_resource_handlers())
+    internals.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
     for resource_type in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
-        parts.provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
-    parts.ec2._az_id_for_zone_name = vpc.get_zone_id
-    actions = parts.ec2._ACTION_MAP
+        internals.provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
+    internals.ec2._az_id_for_zone_name = vpc.get_zone_id
+    actions = internals.ec2._ACTION_MAP
     original_actions = dict(actions)
     actions.update(
         ec2.actions(original_actions)
@@ -540,9 +537,9 @@ def install_ec2(ec2: Ec2, control_dir: Path) -> None:
 
 def install_hosted_zones(propagation: Propagation) -> None:
     """Add support for Route 53 private hosted zones to CloudFormation."""
-    zones.patch_route53_api(propagation)
-    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_handlers(propagation))
-    parts.provisioners._REPLACING_PROPERTIES.update(zones.REPLACING_PROPERTIES)
+    hosted_zones.patch_route53_api(propagation)
+    internals.provisioners._RESOURCE_HANDLERS.update(hosted_zones.build_handlers(propagation))
+    internals.provisioners._REPLACING_PROPERTIES.update(hosted_zones.REPLACING_PROPERTIES)
 
 
 def limit_availability_zones(file: Path) -> None:
@@ -550,7 +547,7 @@ def limit_availability_zones(file: Path) -> None:
 
     A test can change the file at any time. Without the file, there are three zones.
     """
-    resolve = parts.templates._resolve_refs
+    resolve = internals.templates._resolve_refs
 
     def resolve_zones(value: Any, *scope: Any) -> Any:
         resolved = resolve(value, *scope)
@@ -558,7 +555,7 @@ def limit_availability_zones(file: Path) -> None:
             return resolved[: int(file.read_text(encoding="utf-8"))]
         return resolved
 
-    parts.templates._resolve_refs = resolve_zones  # The original recurses through this name.
+    internals.templates._resolve_refs = resolve_zones  # The original recurses through this name.
 
 
 def reject_functions_in_unsupported_zones(control_dir: Path) -> None:
@@ -567,12 +564,12 @@ def reject_functions_in_unsupported_zones(control_dir: Path) -> None:
     A function's zones are those of its subnets. A test lists the unsupported zones in the file `not-offered` in
     `control_dir`.
     """
-    handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
+    handler = internals.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create = handler["create"]
 
     def create_if_offered(logical: str, properties: Record, stack: str) -> Any:
         for subnet in (properties.get("VpcConfig") or {}).get("SubnetIds", []):
-            zone = parts.ec2._subnets.get(subnet, {}).get("AvailabilityZone")
+            zone = internals.ec2._subnets.get(subnet, {}).get("AvailabilityZone")
             if f"lambda {zone}" in limits.read_control_lines(control_dir, "not-offered"):
                 raise ValueError("The provided subnets contain availability zone Lambda doesn't support.")
         return create(logical, properties, stack)
@@ -586,7 +583,7 @@ def route_function_dns_to_vpc(wrapper_path: Path, command_prefix: list[str]) -> 
     A wrapper script is written to `wrapper_path`, and replaces the functions' Python. For a function in the VPC, it
     runs Python with `command_prefix`, which selects the name server.
     """
-    detect = parts.lambda_runtime._detect_runtime_binary
+    detect = internals.lambda_runtime._detect_runtime_binary
 
     def detect_wrapped_runtime(runtime: str) -> tuple[str, str]:
         binary, worker = detect(runtime)
@@ -598,7 +595,7 @@ def route_function_dns_to_vpc(wrapper_path: Path, command_prefix: list[str]) -> 
             wrapper_path.chmod(0o755)
         return str(wrapper_path), worker
 
-    parts.lambda_runtime._detect_runtime_binary = detect_wrapped_runtime
+    internals.lambda_runtime._detect_runtime_binary = detect_wrapped_runtime
 
 
 def install_public_ami_ssm_parameters(file: Path) -> None:
@@ -606,8 +603,8 @@ def install_public_ami_ssm_parameters(file: Path) -> None:
 
     A test can override the AMI IDs at any time in the JSON file `file`.
     """
-    look_up = parts.ssm._public_parameter
-    public_images = parts.ssm._PUBLIC_AMI_PARAMETERS
+    look_up = internals.ssm._public_parameter
+    public_images = internals.ssm._PUBLIC_AMI_PARAMETERS
 
     def get_public_parameter(name: str) -> Any:
         overrides = json.loads(file.read_text(encoding="utf-8")) if file.exists() else {}
@@ -619,7 +616,7 @@ def install_public_ami_ssm_parameters(file: Path) -> None:
         )
         return look_up(name)
 
-    parts.ssm._public_parameter = get_public_parameter
+    internals.ssm._public_parameter = get_public_parameter
 
 
 def patch_describe_stacks_for_ssm_parameters() -> None:
@@ -627,7 +624,7 @@ def patch_describe_stacks_for_ssm_parameters() -> None:
 
     As on AWS, ParameterValue contains the name of the SSM parameter, and ResolvedValue contains its value.
     """
-    actions = parts.handlers._ACTION_HANDLERS
+    actions = internals.handlers._ACTION_HANDLERS
     describe = actions["DescribeStacks"]
 
     def describe_with_ssm_names(query: Record) -> Any:
@@ -635,7 +632,7 @@ def patch_describe_stacks_for_ssm_parameters() -> None:
         requested = query.get("StackName", ())
         stacks = [
             stack
-            for stack in parts.stacks.values()
+            for stack in internals.stacks.values()
             if stack.get("StackStatus") != "DELETE_COMPLETE" or stack["StackId"] in requested
         ]
         for stack in stacks:
@@ -677,7 +674,7 @@ def write_log_line_and_record_metrics(worker: Any, line: str) -> None:
     The line is written immediately, whereas ministack would wait until the function returns. The line is dropped if
     the log group does not exist, because no role of this project may create log groups.
     """
-    logs, (region, account) = parts.cloudwatch_logs, worker.config["FunctionArn"].split(":")[3:5]
+    logs, (region, account) = internals.cloudwatch_logs, worker.config["FunctionArn"].split(":")[3:5]
     if group := logs._log_groups._data.get((account, region, get_log_group_name(worker.config))):
         now = int(time.time() * 1000)
         timestamp_fields = ("firstEventTimestamp", "lastEventTimestamp", "lastIngestionTime")
@@ -689,13 +686,13 @@ def write_log_line_and_record_metrics(worker: Any, line: str) -> None:
         }
         stream = group["streams"].setdefault(f"process/{worker._proc.pid}", new_stream)
         logs._append_log_events(stream, [{"timestamp": now, "message": line, "ingestionTime": now}])
-        with parts.request_scope(account, region):
+        with internals.request_scope(account, region):
             alarms.record_embedded_metrics(line)
 
 
 def install_function_log_streaming(file: Path) -> None:
     """Patch ministack to stream the output of all Lambda functions to a file and to their log groups."""
-    runtime = parts.lambda_runtime
+    runtime = internals.lambda_runtime
     runtime._PYTHON_WORKER_SCRIPT = LOGGING_SETUP_CODE + END_OF_LOG_SETUP_CODE + runtime._PYTHON_WORKER_SCRIPT
 
     def forward_stderr(worker: Any) -> None:
@@ -733,8 +730,11 @@ def install_graceful_worker_shutdown() -> None:
     abort a running invocation on an update. It would also never stop the process of a function that a stack
     deletes, which leaks 90 MB.
     """
-    runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
-    delete, release, retiring_workers = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
+    runtime, handler = (
+        internals.lambda_runtime,
+        internals.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"],
+    )
+    delete, release, retiring_workers = handler["delete"], internals.lambda_svc.release_worker, set[Any]()
 
     def retire_workers(name: str, **_: object) -> None:
         outdated_workers: list[Any] = []
@@ -757,7 +757,10 @@ def install_graceful_worker_shutdown() -> None:
         retire_workers(name)
 
     handler["delete"] = delete_and_retire
-    parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire_workers, release_or_kill
+    internals.lambda_svc.invalidate_worker, internals.lambda_svc.release_worker = (
+        retire_workers,
+        release_or_kill,
+    )
 
 
 def install_function_networks_and_tokens(control_dir: Path) -> None:
@@ -766,7 +769,7 @@ def install_function_networks_and_tokens(control_dir: Path) -> None:
     A function gets a new process whenever its token or its restrictions change. A function that is listed in the
     control file `cold` gets a new process for every event.
     """
-    worker, cold_start_file = parts.lambda_runtime.Worker, control_dir / "cold"
+    worker, cold_start_file = internals.lambda_runtime.Worker, control_dir / "cold"
     spawn, invoke = worker._spawn, worker.invoke
 
     def spawn_with_environment(process: Any) -> None:
@@ -808,7 +811,7 @@ def patch_lambda_error_types() -> None:
 
     AWS does the same. ministack would report one type for all exceptions.
     """
-    runtime, execute = parts.lambda_runtime, parts.lambda_svc._execute_function_warm
+    runtime, execute = internals.lambda_runtime, internals.lambda_svc._execute_function_warm
     runtime._PYTHON_WORKER_SCRIPT = runtime._PYTHON_WORKER_SCRIPT.replace(
         '"error": str(e), "trace"', '"error": type(e).__name__ + chr(0) + str(e), "trace"'
     )
@@ -819,7 +822,7 @@ def patch_lambda_error_types() -> None:
             body["errorType"], body["errorMessage"] = body["errorMessage"].split("\0", 1)
         return result
 
-    parts.lambda_svc._execute_function_warm = execute_with_error_type
+    internals.lambda_svc._execute_function_warm = execute_with_error_type
 
 
 def accept_session_tokens() -> None:
@@ -827,12 +830,12 @@ def accept_session_tokens() -> None:
 
     Otherwise, S3 would reject the functions' presigned URLs, because ministack has not issued these tokens.
     """
-    validate = parts.iam_evaluator._validate_session_token
+    validate = internals.iam_evaluator._validate_session_token
 
     def validate_token(expected: str | None, supplied: object) -> Any:
         return None if authorization.find_session(str(supplied)) else validate(expected, supplied)
 
-    parts.iam_evaluator._validate_session_token = validate_token
+    internals.iam_evaluator._validate_session_token = validate_token
 
 
 def allow_cross_account_copy() -> None:
@@ -841,19 +844,19 @@ def allow_cross_account_copy() -> None:
     ministack would only search the destination account for the source. At that point, it has already checked that
     the caller may read the object.
     """
-    buckets = parts.s3._buckets
+    buckets = internals.s3._buckets
 
     def find_bucket(name: str) -> Any:
         matches = (bucket for (_, bucket_name), bucket in list(buckets._data.items()) if bucket_name == name)
         return buckets.get(name) or next(matches, None)
 
-    parts.s3._ensure_bucket = find_bucket
+    internals.s3._ensure_bucket = find_bucket
 
 
 def encrypt_objects_by_default() -> None:
     """Make S3 report S3-managed encryption for an object that has no other, as AWS does for every bucket."""
-    get_configured = parts.s3._bucket_default_sse_headers
-    parts.s3._bucket_default_sse_headers = lambda bucket: (
+    get_configured = internals.s3._bucket_default_sse_headers
+    internals.s3._bucket_default_sse_headers = lambda bucket: (
         get_configured(bucket) or {"x-amz-server-side-encryption": "AES256"}
     )
 
@@ -864,11 +867,11 @@ def enforce_kms_key_state() -> None:
     ministack never consults KMS. A key that was deleted along with its stack keeps working, so that tests can
     connect to the members after a failed stack deletion.
     """
-    s3, header = parts.s3, "x-amz-server-side-encryption-aws-kms-key-id"
+    s3, header = internals.s3, "x-amz-server-side-encryption-aws-kms-key-id"
     check_read, resolve_write = s3._check_sse_read_headers, s3._resolve_sse_write_headers
 
     def check_key_state(headers: Mapping[str, str]) -> Any:
-        key = parts.kms._resolve_key(headers.get(header)) or {}
+        key = internals.kms._resolve_key(headers.get(header)) or {}
         code, state = KMS_ERRORS_BY_KEY_STATE.get(key.get("KeyState", ""), ("", ""))
         return s3._error(code, f"{key['Arn']} is {state}.", 400) if code and "_left" not in key else None
 
@@ -888,12 +891,12 @@ def prevent_log_group_recreation() -> None:
     The patch also removes the function's output from what ministack logs, because
     ``write_log_line_and_record_metrics`` has already written that output.
     """
-    write = parts.lambda_svc._emit_lambda_logs
+    write = internals.lambda_svc._emit_lambda_logs
 
     def write_if_group_exists(
         function: Record, request_id: str, _: str, *arguments: Any, **keywords: Any
     ) -> None:
-        if get_log_group_name(function.get("config") or function) in parts.cloudwatch_logs._log_groups:
+        if get_log_group_name(function.get("config") or function) in internals.cloudwatch_logs._log_groups:
             write(function, request_id, "", *arguments, **keywords)
 
-    parts.lambda_svc._emit_lambda_logs = write_if_group_exists
+    internals.lambda_svc._emit_lambda_logs = write_if_group_exists

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from playground.server import parts
+from playground.server import internals
 
 DEFAULT_VCPU_QUOTA = 1000
 DEFAULT_IMAGE_SIZE_GIB = 8
@@ -59,7 +59,7 @@ def get_vcpu_count(instance_type: str) -> int:
 def count_used_vcpus() -> int:
     """Return the total number of vCPUs of all running instances."""
     running = [
-        instance for instance in parts.ec2._instances.values() if instance["State"]["Name"] == "running"
+        instance for instance in internals.ec2._instances.values() if instance["State"]["Name"] == "running"
     ]
     return sum(get_vcpu_count(instance["InstanceType"]) for instance in running)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from playground.server import parts
+from playground.server import internals
 
 Action = Callable[[dict[str, Any]], tuple[int, dict[str, str], bytes]]
 
@@ -34,7 +34,7 @@ def patch_responses_to_omit_empty_fields(control_dir: Path) -> None:
     While the control file `omit-optional` exists, CloudFormation also omits some fields that AWS documents as
     optional.
     """
-    ec2, cloudformation = parts.ec2._ACTION_MAP, parts.handlers._ACTION_HANDLERS
+    ec2, cloudformation = internals.ec2._ACTION_MAP, internals.handlers._ACTION_HANDLERS
     for name, elements in OMITTED_IF_EMPTY.items():
         actions = ec2 if name in ec2 else cloudformation
         actions[name] = _wrap_to_omit_elements(actions[name], _compile_empty_element_pattern(elements))

@@ -9,8 +9,8 @@ import re
 from http import HTTPStatus
 from typing import Any
 
-from playground.server import parts
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.internals import Record
 
 SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9/_+=.@-]{1,512}")
 VALUE_FIELDS = ("SecretString", "SecretBinary")
@@ -18,7 +18,7 @@ VALUE_FIELDS = ("SecretString", "SecretBinary")
 
 def patch_create_secret_and_put_secret_value() -> None:
     """Patch CreateSecret and PutSecretValue to treat names, deleted secrets and versions as AWS does."""
-    service = parts.secretsmanager
+    service = internals.secretsmanager
     create, put = service._create_secret, service._put_secret_value
 
     def create_secret(request: Record) -> Any:
@@ -26,14 +26,14 @@ def patch_create_secret_and_put_secret_value() -> None:
             return _build_error_response(
                 "ValidationException", "Invalid name. It may have only letters, digits and /_+=.@-"
             )
-        _, existing = parts.find_secret(request.get("Name"))
+        _, existing = internals.find_secret(request.get("Name"))
         if existing and existing.get("DeletedDate"):
             return _build_error_response(
                 "InvalidRequestException",
                 "You can't create this secret because a secret with this name is already scheduled for deletion.",
             )
         response = create(request)
-        _, secret = parts.find_secret(request.get("Name"))
+        _, secret = internals.find_secret(request.get("Name"))
         if existing or not secret:
             return response
         # ministack always creates a version, and ignores the ID that the request gives it.
@@ -45,7 +45,7 @@ def patch_create_secret_and_put_secret_value() -> None:
         return service.json_response(created)
 
     def put_secret_value(request: Record) -> Any:
-        _, secret = parts.find_secret(request.get("SecretId"))
+        _, secret = internals.find_secret(request.get("SecretId"))
         version_id = request.get("ClientRequestToken")
         if not secret or secret.get("DeletedDate") or version_id not in secret["Versions"]:
             return put(request)
@@ -62,4 +62,4 @@ def patch_create_secret_and_put_secret_value() -> None:
 
 
 def _build_error_response(code: str, message: str) -> Any:
-    return parts.secretsmanager.error_response_json(code, message, HTTPStatus.BAD_REQUEST.value)
+    return internals.secretsmanager.error_response_json(code, message, HTTPStatus.BAD_REQUEST.value)

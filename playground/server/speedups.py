@@ -16,8 +16,8 @@ from typing import Any
 
 import yaml
 
-from playground.server import parts
-from playground.server.forked_process import ForkedProcess, ForkServer
+from playground.server import internals
+from playground.server.aws_lambda.forked_process import ForkedProcess, ForkServer
 
 GARBAGE_COLLECTION_THRESHOLD = 50_000
 """How many objects the server allocates between two garbage collections. With Python's default of 700, the collector
@@ -37,9 +37,9 @@ def _parse_templates_with_libyaml() -> None:
     """Replace ministack's YAML parser, which is written in Python, with the one that is written in C."""
 
     class TemplateLoader(yaml.CSafeLoader):
-        yaml_constructors = parts.templates.CfnLoader.yaml_constructors
+        yaml_constructors = internals.templates.CfnLoader.yaml_constructors
 
-    parts.templates.CfnLoader = TemplateLoader
+    internals.templates.CfnLoader = TemplateLoader
 
 
 class SharedZipFile(zipfile.ZipFile):
@@ -76,7 +76,7 @@ class SharedZipFile(zipfile.ZipFile):
 
 def _share_extracted_function_code() -> None:
     """Make ministack extract each function and layer once, instead of once for every cold start."""
-    parts.lambda_runtime.zipfile = SimpleNamespace(**{**vars(zipfile), "ZipFile": SharedZipFile})
+    internals.lambda_runtime.zipfile = SimpleNamespace(**{**vars(zipfile), "ZipFile": SharedZipFile})
 
 
 def _fork_function_processes() -> None:
@@ -100,7 +100,7 @@ def _fork_function_processes() -> None:
                 servers[in_vpc] = ForkServer(python, {**os.environ, "IN_VPC": in_vpc})
         return servers[in_vpc].start_script(script, cwd, env)
 
-    parts.lambda_runtime.subprocess = SimpleNamespace(**{**vars(subprocess), "Popen": start_process})
+    internals.lambda_runtime.subprocess = SimpleNamespace(**{**vars(subprocess), "Popen": start_process})
 
 
 def _brings_own_botocore(code_dir: str, environment: Mapping[str, str]) -> bool:
@@ -115,4 +115,4 @@ def _trust_only_the_local_certificate() -> None:
 
     ministack would add all of the system's authorities, and OpenSSL 3.0 parses them again for every connection.
     """
-    parts.tls.ca_bundle_path = lambda certificate_path: certificate_path
+    internals.tls.ca_bundle_path = lambda certificate_path: certificate_path

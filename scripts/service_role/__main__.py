@@ -48,7 +48,7 @@ from scripts.service_role.statements import (
 ROOT = Path(__file__).parents[2]
 ROLE_TEMPLATE_FILE = ROOT / "role.yaml"
 PREFIX_BY_FILE = {ROLE_TEMPLATE_FILE: "", ROOT / "prefix-role.yaml": PREFIX_VARIABLE}
-PLAYGROUND_PERMISSIONS_FILE = ROOT / "playground/server/permissions.json"
+PLAYGROUND_PERMISSIONS_FILE = ROOT / "playground/server/iam/permissions.json"
 SKELETON_FILE = Path(__file__).with_name("role.yaml.in")
 VARIANT_BLOCK_PATTERN = re.compile(
     r"^#@ (?P<variant>shared|prefix)\n(?P<lines>.*?)^#@ end\n", re.MULTILINE | re.DOTALL

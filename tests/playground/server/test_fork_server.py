@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from playground.server.forked_process import ForkedProcess, ForkServer
+from playground.server.aws_lambda.forked_process import ForkedProcess, ForkServer
 
 Start = Callable[[str], ForkedProcess]
 

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from playground.server.graph import CancellationToken, reverse_graph, walk_graph
+from playground.server.cloudformation.graph import CancellationToken, reverse_graph, walk_graph
 
 
 def test_node_is_visited_after_its_dependencies() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from playground.server.large_responses import PIECE_BYTES, LargeResponseMiddleware
+from playground.server.s3.large_responses import PIECE_BYTES, LargeResponseMiddleware
 
 
 @pytest.mark.parametrize("size", [0, PIECE_BYTES, PIECE_BYTES + 1, 3 * PIECE_BYTES])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from playground.server.slow_dns import CONTROL_FILE_NAME, Answer, AnswerCache, Propagation
+from playground.server.route53.slow_dns import CONTROL_FILE_NAME, Answer, AnswerCache, Propagation
 
 
 @dataclass

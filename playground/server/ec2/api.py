@@ -19,12 +19,13 @@ from typing import Any
 
 from playground.machines import images
 from playground.machines.machines import LaunchSpec, MachineManager
-from playground.server import limits, parts, routing
-from playground.server.kinds import Failed, Vanished
-from playground.server.stack import Record
-from playground.server.zone_failures import POLL_INTERVAL_SECONDS, Placement, ZoneFailures
+from playground.server import internals, limits
+from playground.server.cloudformation.resource_handlers import Failed, Vanished
+from playground.server.ec2 import routing
+from playground.server.ec2.zone_failures import POLL_INTERVAL_SECONDS, Placement, ZoneFailures
+from playground.server.internals import Record
 
-ec2 = parts.ec2
+ec2 = internals.ec2
 Parameters = dict[str, list[str]]
 Response = tuple[int, dict[str, str], bytes]
 
@@ -265,7 +266,7 @@ class Ec2:
     def _complete_start(self, instance_id: str) -> None:
         """Power on the machine of an instance that EC2 has started."""
         self._machines.set_power(instance_id, on=True)
-        ec2._instances[instance_id] |= {"LaunchTime": parts.now_iso(), "_state_reason": ""}
+        ec2._instances[instance_id] |= {"LaunchTime": internals.now_iso(), "_state_reason": ""}
 
     def _complete_stop(self, instance_id: str) -> None:
         """Power off the machine of an instance, or leave it `stopping` until the outage of its zone has ended."""
@@ -688,7 +689,7 @@ class Ec2:
         response: Response = ec2._xml(
             200,
             "GetConsoleOutputResponse",
-            f"<instanceId>{instance}</instanceId><timestamp>{parts.now_iso()}</timestamp><output>{output}</output>",
+            f"<instanceId>{instance}</instanceId><timestamp>{internals.now_iso()}</timestamp><output>{output}</output>",
         )
         return response
 
@@ -757,8 +758,8 @@ def create_ingress_rule(logical: str, properties: Record, stack: str) -> tuple[s
         raise Ec2Error(
             "InvalidGroup.NotFound", f"The security group '{properties.get('GroupId')}' does not exist"
         )
-    group["IpPermissions"] += parts.provisioners._ec2_sg_permissions([properties])
-    rule_id = f"sgr-{stack}-{logical}-{parts.new_uuid()[:8]}"
+    group["IpPermissions"] += internals.provisioners._ec2_sg_permissions([properties])
+    rule_id = f"sgr-{stack}-{logical}-{internals.new_uuid()[:8]}"
     return rule_id, {"Id": rule_id}
 
 
@@ -768,14 +769,14 @@ def update_ingress_rule(
     """Update the description of an ingress rule."""
     delete_ingress_rule(physical, old)
     group = ec2._security_groups[properties["GroupId"]]
-    group["IpPermissions"] += parts.provisioners._ec2_sg_permissions([properties])
+    group["IpPermissions"] += internals.provisioners._ec2_sg_permissions([properties])
     return physical, {"Id": physical}
 
 
 def delete_ingress_rule(_physical_id: str, properties: Record) -> None:
     """Remove an ingress rule from its security group, if the group still exists."""
     group = ec2._security_groups.get(properties.get("GroupId"))
-    (rule,) = parts.provisioners._ec2_sg_permissions([properties])
+    (rule,) = internals.provisioners._ec2_sg_permissions([properties])
     if group and rule in group["IpPermissions"]:
         group["IpPermissions"].remove(rule)
 
@@ -794,7 +795,7 @@ def delete_security_group(physical: str, properties: Record) -> None:
     )
     if any(reference["GroupId"] == physical for reference in (*interface_references, *rule_references)):
         raise Ec2Error("DependencyViolation", f"resource {physical} has a dependent object")
-    parts.provisioners._ec2_sg_delete(physical, properties)
+    internals.provisioners._ec2_sg_delete(physical, properties)
 
 
 # ---- instances, images and volumes ----

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from playground.machines.machines import Reachability
-from playground.server import parts
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.internals import Record
 
-ec2 = parts.ec2
+ec2 = internals.ec2
 
 
 def get_s3_and_internet_reachability(subnets: Iterable[str], *, public: bool = False) -> Reachability:

@@ -4,13 +4,13 @@ ministack deploys resources one after the other, sends no Delete after a failed 
 cleans up nested stacks. This engine behaves like CloudFormation, and updates the records that ministack's API
 returns. Its modules are, from top to bottom:
 
-    engine.py      runs the stack operations, each in its own thread
-    deployment.py  applies a create or an update, and cleans up or rolls back
-    deletion.py    deletes resources for a stack deletion, a rollback or a cleanup
-    kinds.py       handles one resource, along with custom.py (custom resources) and nested.py (nested stacks)
-    stack.py       wraps a stack's record, and evaluates its template
-    graph.py       walks a dependency graph in parallel
-    parts.py       imports the parts of ministack that this package uses
+    api.py                routes ministack's API actions to the engine
+    engine.py             runs the stack operations, each in its own thread
+    deployment.py         applies a create or an update, and cleans up or rolls back
+    deletion.py           deletes resources for a stack deletion, a rollback or a cleanup
+    resource_handlers.py  handles one resource, along with custom_resources.py and nested_stacks.py
+    stack.py              wraps a stack's record, and evaluates its template
+    graph.py              walks a dependency graph in parallel
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ import threading
 from collections.abc import Callable, Mapping
 
 from playground.host.journal import Journal
-from playground.server import parts, service_roles
-from playground.server.custom import CustomResourceHandler
-from playground.server.deletion import delete_stack
-from playground.server.deployment import Deployment
-from playground.server.kinds import HandlerRegistry
-from playground.server.nested import Nested
-from playground.server.stack import Record, Revision, Stack
+from playground.server import internals
+from playground.server.cloudformation.custom_resources import CustomResourceHandler
+from playground.server.cloudformation.deletion import delete_stack
+from playground.server.cloudformation.deployment import Deployment
+from playground.server.cloudformation.nested_stacks import Nested
+from playground.server.cloudformation.resource_handlers import HandlerRegistry
+from playground.server.cloudformation.stack import Revision, Stack
+from playground.server.iam import service_roles
+from playground.server.internals import Record
 
 logger = logging.getLogger("playground")
 
@@ -168,4 +170,4 @@ def store_template_and_parameters(record: Record, template: Record, parameters: 
     """
     record["_template"] = template
     record["_resolved_params"] = parameters
-    record["_conditions"] = parts.evaluate_conditions(template, parameters, record["StackName"])
+    record["_conditions"] = internals.evaluate_conditions(template, parameters, record["StackName"])

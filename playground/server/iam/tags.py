@@ -6,7 +6,7 @@ import re
 from typing import Any
 from xml.sax.saxutils import escape
 
-from playground.server import parts
+from playground.server import internals
 from playground.server.omissions import Action
 
 TAG_PATTERN = re.compile(r"<member><Key>(.*?)</Key><Value>(.*?)</Value></member>", re.DOTALL)
@@ -14,7 +14,7 @@ TAG_PATTERN = re.compile(r"<member><Key>(.*?)</Key><Value>(.*?)</Value></member>
 
 def patch_responses_to_escape_tags() -> None:
     """Patch each action of IAM, so that a tag with ``<`` or ``&`` leaves its response well-formed."""
-    actions = parts.iam._IAM_HANDLERS
+    actions = internals.iam._IAM_HANDLERS
     actions |= {name: _wrap_to_escape_tags(action) for name, action in actions.items()}
 
 

@@ -15,8 +15,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
-from playground.server import limits, parts
-from playground.server.stack import Record
+from playground.server import internals, limits
+from playground.server.internals import Record
 
 DEFAULT_MAX_MEMORY_MB, DEFAULT_CONCURRENCY_QUOTA = 10240, 1000
 MIN_UNRESERVED_CONCURRENCY = 100
@@ -24,7 +24,7 @@ MIN_UNRESERVED_CONCURRENCY = 100
 FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, MAX_EVENT_AGE_SECONDS = 1.0, 300.0, 6 * 3600
 
 is_synchronous: ContextVar[bool] = ContextVar("is_synchronous", default=False)
-"""Whether a caller waits for the current invocation. `lambda_faults.py` sets this for each request."""
+"""Whether a caller waits for the current invocation. `faults.py` sets this for each request."""
 
 
 def install_quotas(control_dir: Path) -> None:
@@ -55,7 +55,7 @@ def _find_quota_violation(control_dir: Path, name: str, configuration: Record) -
         return "ValidationException", message
     quota = _read_concurrency_quota(control_dir)
     minimum = min(quota, MIN_UNRESERVED_CONCURRENCY)
-    functions = parts.lambda_svc._functions.items()
+    functions = internals.lambda_svc._functions.items()
     reserved = sum(int(function.get("concurrency") or 0) for other, function in functions if other != name)
     requested = int(configuration.get("ReservedConcurrentExecutions", 0))
     if requested and quota - reserved - requested < minimum:
@@ -69,8 +69,8 @@ def _find_quota_violation(control_dir: Path, name: str, configuration: Record) -
 
 def _enforce_memory_and_reservation_quotas(control_dir: Path) -> None:
     """Patch ministack to reject a Lambda function whose memory or reserved concurrency exceeds the quota."""
-    service = parts.lambda_svc
-    handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
+    service = internals.lambda_svc
+    handler = internals.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create, update = handler["create"], handler["update"]
 
     def guard_action(action: Callable[..., Any]) -> Callable[..., Any]:
@@ -103,7 +103,7 @@ def _enforce_concurrency_quota(control_dir: Path) -> None:
 
     A throttled asynchronous event is retried with exponential backoff. ministack would drop the event.
     """
-    service = parts.lambda_svc
+    service = internals.lambda_svc
     execute, describe_account = service._execute_function, service._get_account_settings
 
     def execute_within_quota(function: Record, event: object) -> Record:

@@ -1,6 +1,6 @@
 """Inject faults into Lambda's Invoke API, by throttling an invocation or dropping its response.
 
-Custom resource events do not pass through this API, so `custom.py` injects the faults for them.
+Custom resource events do not pass through this API, so `cloudformation/custom_resources.py` injects their faults.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from hypercorn.protocol.events import StreamClosed
 
-from playground.server.lambda_quotas import is_synchronous
+from playground.server.aws_lambda.quotas import is_synchronous
 
 INVOKE_PATH_PATTERN = re.compile(r"/2015-03-31/functions/(?:[^/]+:)?(?P<function>[^/:]+)/invocations")
 THROTTLING_ERROR_BODY = {

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from playground.server import parts
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.internals import Record
 
-ec2 = parts.ec2
+ec2 = internals.ec2
 Parameters = dict[str, list[str]]
 Response = tuple[int, dict[str, str], bytes]
 
@@ -29,7 +29,7 @@ def build_resource_handlers() -> dict[str, Record]:
         "AWS::EC2::EIP": {"create": allocate_elastic_ip, "delete": release_elastic_ip},
         "AWS::EC2::NatGateway": {"create": create_nat_gateway, "delete": delete_nat_gateway},
         "AWS::EC2::VPCEndpoint": {
-            **parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::VPCEndpoint"],
+            **internals.provisioners._RESOURCE_HANDLERS["AWS::EC2::VPCEndpoint"],
             "create": create_vpc_endpoint,
         },
     }
@@ -78,7 +78,7 @@ def create_vpc_endpoint(logical: str, properties: Record, stack: str) -> tuple[s
     """
     if conflict := _find_route_conflict("", properties["ServiceName"], properties.get("RouteTableIds") or []):
         raise ValueError(conflict)
-    endpoint: tuple[str, Record] = parts.provisioners._ec2_vpc_endpoint_create(logical, properties, stack)
+    endpoint: tuple[str, Record] = internals.provisioners._ec2_vpc_endpoint_create(logical, properties, stack)
     return endpoint
 
 

@@ -20,9 +20,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from playground.server import authorization, denials, parts
-from playground.server.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.iam import authorization, denials
+from playground.server.iam.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
+from playground.server.internals import Record
 
 ROLE_ARN_KEY = "RoleARN"
 CLOUDFORMATION_PRINCIPAL = "cloudformation.amazonaws.com"
@@ -53,7 +54,7 @@ _session_expiry_by_stack: dict[str, float] = {}
 
 def install_service_roles() -> None:
     """Patch ministack's CloudFormation API to validate, store and report the service role (RoleARN) of a stack."""
-    actions = parts.handlers._ACTION_HANDLERS
+    actions = internals.handlers._ACTION_HANDLERS
     for name in ("CreateStack", "UpdateStack", "CreateChangeSet"):
         actions[name] = _wrap_to_validate_and_store_role(actions[name])
     actions["ExecuteChangeSet"] = _wrap_to_copy_change_set_role_to_stack(actions["ExecuteChangeSet"])
@@ -70,7 +71,7 @@ def authorize_request_and_record_session_expiry(
     """
     token = EXPIRING_TOKEN_PATTERN.fullmatch(headers.get("x-amz-security-token", ""))
     if token and float(token[1]) < time.time():
-        return parts.handlers._error("ExpiredToken", EXPIRED_TOKEN_MESSAGE, HTTPStatus.FORBIDDEN)
+        return internals.handlers._error("ExpiredToken", EXPIRED_TOKEN_MESSAGE, HTTPStatus.FORBIDDEN)
     if query.get("Action", [""])[0] in MUTATING_ACTIONS:
         _session_expiry_by_stack[_get_stack_name(query)] = float(token[1]) if token else float("inf")
     credential = SIGV4_CREDENTIAL_PATTERN.search(headers.get("authorization", ""))
@@ -84,7 +85,7 @@ def authorize_request_and_record_session_expiry(
     if stack is None or stack.get(ROLE_ARN_KEY) or ROLE_ARN_KEY in query:
         return None
     message = "User doesn't have permission to call ssm:GetParameters"
-    return parts.handlers._error("ValidationError", f"AccessDenied. {message}")
+    return internals.handlers._error("ValidationError", f"AccessDenied. {message}")
 
 
 def find_resource_permission_error(
@@ -102,10 +103,10 @@ def find_resource_permission_error(
     if not root_stack.get(ROLE_ARN_KEY):
         is_expired = _session_expiry_by_stack.get(root_stack["StackName"], float("inf")) < time.time()
         return f"{EXPIRED_TOKEN_MESSAGE} (Service: {service}, Status Code: 403)" if is_expired else ""
-    role, account = root_stack[ROLE_ARN_KEY].rpartition("/")[2], parts.get_account_id()
-    evaluator = parts.iam_evaluator
+    role, account = root_stack[ROLE_ARN_KEY].rpartition("/")[2], internals.get_account_id()
+    evaluator = internals.iam_evaluator
     policies = evaluator._gather_role_policies(role, account)
-    boundaries = evaluator._permissions_boundary(parts.iam._roles, role, account)
+    boundaries = evaluator._permissions_boundary(internals.iam._roles, role, account)
     injected = denials.read_injected_denials(root_stack["StackName"], denials.SERVICE_ROLE_CALLER)
     principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
     context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
@@ -125,7 +126,7 @@ def find_resource_permission_error(
             account,
             action,
             resource,
-            parts.get_region(),
+            internals.get_region(),
             service_context={**context, **action_context},
         )
         decision = evaluator.evaluate(call, policies).decision
@@ -151,7 +152,7 @@ def _format_handler_denial(resource_type: str, message: str) -> str:
         return message
     return (
         f'Resource handler returned message: "{message}"'
-        f" (RequestToken: {parts.new_uuid()}, HandlerErrorCode: AccessDenied)"
+        f" (RequestToken: {internals.new_uuid()}, HandlerErrorCode: AccessDenied)"
     )
 
 
@@ -168,7 +169,7 @@ def _format_upload_denial(resource_type: str, upload: str) -> str:
 
 def _evaluate_key_policy_without_delegation(names: Mapping[str, str], call: Any, role: str) -> str:
     """Return the decision of a KMS key's policy, without the statements that only delegate the decision to IAM."""
-    key = parts.kms._resolve_key(names["name"])
+    key = internals.kms._resolve_key(names["name"])
     statements = json.loads(key["Policy"] if key else names["KeyPolicy"])["Statement"]
     direct = [statement for statement in statements if ":root" not in json.dumps(statement["Principal"])]
     return str(authorization.evaluate_resource_policy(json.dumps({"Statement": direct}), call, role).decision)
@@ -198,13 +199,15 @@ def _list_permissions_for_resource_operation(
     """Yield the IAM actions that a resource operation needs, each with its resource and its condition keys."""
     permissions = REQUIRED_PERMISSIONS.get(resource_type, {})
     resource = permissions.get("arn", "*").format_map(
-        defaultdict(lambda: "*", names, account=parts.get_account_id())
+        defaultdict(lambda: "*", names, account=internals.get_account_id())
     )
     if names["name"].startswith("arn:"):
         resource = names["name"]
     if resource_type in EC2_ARN_TYPES:
-        resource = f"arn:aws:ec2:*:{parts.get_account_id()}:{EC2_ARN_TYPES[resource_type]}/{names['name']}"
-    if resource_type == "AWS::KMS::Key" and (key := parts.kms._resolve_key(names["name"])):
+        resource = (
+            f"arn:aws:ec2:*:{internals.get_account_id()}:{EC2_ARN_TYPES[resource_type]}/{names['name']}"
+        )
+    if resource_type == "AWS::KMS::Key" and (key := internals.kms._resolve_key(names["name"])):
         resource = key["Arn"]
     if resource_type.startswith("Custom::"):
         resource = names["ServiceToken"]
@@ -226,7 +229,9 @@ def _wrap_to_validate_and_store_role(action: Callable[[Record], Any]) -> Callabl
     def wrapper(parameters: Record) -> Any:
         role = parameters.get(ROLE_ARN_KEY, [""])[0]
         if role and not _can_cloudformation_assume_role(role):
-            return parts.handlers._error("ValidationError", f"Role {role} is invalid or cannot be assumed")
+            return internals.handlers._error(
+                "ValidationError", f"Role {role} is invalid or cannot be assumed"
+            )
         response = action(parameters)
         target = (
             _find_change_set(parameters)
@@ -250,7 +255,7 @@ def _wrap_to_copy_change_set_role_to_stack(action: Callable[[Record], Any]) -> C
         change_set = _find_change_set(parameters) or {}
         response = action(parameters)
         if ROLE_ARN_KEY in change_set and response[0] == HTTPStatus.OK:
-            parts.stacks[change_set["StackName"]][ROLE_ARN_KEY] = change_set[ROLE_ARN_KEY]
+            internals.stacks[change_set["StackName"]][ROLE_ARN_KEY] = change_set[ROLE_ARN_KEY]
         return response
 
     return wrapper
@@ -262,7 +267,7 @@ def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callabl
     def wrapper(parameters: Record) -> Any:
         status, headers, body = action(parameters)
         described = set(re.findall(rb"<StackId>.*?</StackId>", body))
-        for stack in parts.stacks.values():
+        for stack in internals.stacks.values():
             stack_id_element = f"<StackId>{stack['StackId']}</StackId>"
             if stack_id_element.encode() not in described:
                 continue
@@ -279,7 +284,7 @@ def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callabl
 
 def _can_cloudformation_assume_role(arn: str) -> bool:
     """Return whether the role exists and trusts CloudFormation."""
-    role = parts.iam._roles.get(arn.rpartition("/")[2])
+    role = internals.iam._roles.get(arn.rpartition("/")[2])
     return role is not None and CLOUDFORMATION_PRINCIPAL in json.dumps(role["AssumeRolePolicyDocument"])
 
 
@@ -292,12 +297,12 @@ def _get_stack_name(query: Mapping[str, list[str]]) -> str:
 
 def _find_change_set(parameters: Record) -> Record | None:
     name, stack = parameters["ChangeSetName"][0], parameters.get("StackName", [""])[0]
-    change_set: Record | None = parts.changesets._find_change_set(name, stack)[1]
+    change_set: Record | None = internals.changesets._find_change_set(name, stack)[1]
     return change_set
 
 
 def _find_stack_record(name_or_id: str) -> Record | None:
     record: Record | None = next(
-        (stack for name, stack in parts.stacks.items() if name_or_id in (name, stack["StackId"])), None
+        (stack for name, stack in internals.stacks.items() if name_or_id in (name, stack["StackId"])), None
     )
     return record

@@ -24,8 +24,8 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.host.addresses import OBSERVER_USER_AGENT
-from playground.server import limits, parts
-from playground.server.stack import Record
+from playground.server import internals, limits
+from playground.server.internals import Record
 
 CONTROL_FILE_NAME = "eventual-consistency"
 DEFAULT_MAX_AGE_SECONDS = 30.0
@@ -69,7 +69,7 @@ class DescriptionHistory:
 
 def install_eventual_consistency(control_dir: Path) -> None:
     """Patch ministack's CloudFormation API, so that DescribeStacks omits outputs and gives outdated answers."""
-    handle = parts.cloudformation.handle_request
+    handle = internals.cloudformation.handle_request
     histories: defaultdict[str, DescriptionHistory] = defaultdict(DescriptionHistory)
 
     def record_description(form: Mapping[str, list[str]], now: float) -> DescriptionHistory | None:
@@ -77,7 +77,7 @@ def install_eventual_consistency(control_dir: Path) -> None:
         stack_id = _find_stack_id(form)
         if not stack_id:
             return None
-        _, _, body = parts.handlers._ACTION_HANDLERS["DescribeStacks"]({"StackName": [stack_id]})
+        _, _, body = internals.handlers._ACTION_HANDLERS["DescribeStacks"]({"StackName": [stack_id]})
         histories[stack_id].record(re.sub(rb"<RequestId>.*?</RequestId>", b"<RequestId/>", body), now)
         return histories[stack_id]
 
@@ -107,17 +107,18 @@ def install_eventual_consistency(control_dir: Path) -> None:
         pattern = UNSETTLED_STATUS_PATTERN if is_enabled else ROLLBACK_STATUS_PATTERN
         return status, response_headers, _omit_outputs(response, pattern)
 
-    parts.cloudformation.handle_request = handle_inconsistently
+    internals.cloudformation.handle_request = handle_inconsistently
 
 
 def _find_stack_id(form: Mapping[str, list[str]]) -> str:
     """Return the ID of the stack that a request names, directly or through a change set, or an empty string."""
     name = form.get("StackName", [""])[0]
     if "ChangeSetName" in form:
-        _, change_set = parts.changesets._find_change_set(form["ChangeSetName"][0], name)
+        _, change_set = internals.changesets._find_change_set(form["ChangeSetName"][0], name)
         return str(change_set["StackId"]) if change_set else ""
     return next(
-        (str(stack["StackId"]) for key, stack in parts.stacks.items() if name in (key, stack["StackId"])), ""
+        (str(stack["StackId"]) for key, stack in internals.stacks.items() if name in (key, stack["StackId"])),
+        "",
     )
 
 

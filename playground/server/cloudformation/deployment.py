@@ -18,11 +18,10 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping
 
-from playground.server import parts
-from playground.server.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
-from playground.server.ec2 import check_no_reserved_tags
-from playground.server.graph import CancellationToken, Graph, walk_graph
-from playground.server.kinds import (
+from playground.server import internals
+from playground.server.cloudformation.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
+from playground.server.cloudformation.graph import CancellationToken, Graph, walk_graph
+from playground.server.cloudformation.resource_handlers import (
     Failed,
     HandlerRegistry,
     PendingUpdate,
@@ -30,7 +29,9 @@ from playground.server.kinds import (
     ResourceResult,
     Vanished,
 )
-from playground.server.stack import REVISION_KEYS, STACK_TYPE, Record, Revision, Stack
+from playground.server.cloudformation.stack import REVISION_KEYS, STACK_TYPE, Revision, Stack
+from playground.server.ec2.api import check_no_reserved_tags
+from playground.server.internals import Record
 
 REPLACEMENT_REASON = "Requested update requires the creation of a new physical resource; hence creating one."
 PROVIDER_REPLACEMENT_REASON = "Requested update required the provider to create a new physical resource"
@@ -135,7 +136,7 @@ class Deployment:
         if self.failure_reason:
             return False
         self.stack.record["Outputs"] = outputs
-        parts.exports.update(exports)
+        internals.exports.update(exports)
         self.stack.set_status(
             "CREATE_COMPLETE" if self._operation == "CREATE" else "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
         )
@@ -193,7 +194,7 @@ class Deployment:
         self._changes[logical_id] = change
         physical_id = change.old["PhysicalResourceId"] if change.old else ""
         self._add_event(logical_id, change, "IN_PROGRESS", physical_id=physical_id)
-        if change.old and parts.replacing_change(change.type, change.old_properties, request.properties):
+        if change.old and internals.replacing_change(change.type, change.old_properties, request.properties):
             self._add_event(logical_id, change, "IN_PROGRESS", REPLACEMENT_REASON, physical_id)
         change.new_properties = request.properties
         result = (
@@ -221,7 +222,7 @@ class Deployment:
             "ResourceStatus": f"{change.operation}_COMPLETE",
             "Properties": properties,
             "Attributes": result.attributes,
-            "Timestamp": parts.now_iso(),
+            "Timestamp": internals.now_iso(),
             "_dynamic": dynamic_values,
             "_name_seed": result.name_seed,
         }
@@ -248,7 +249,7 @@ class Deployment:
                 "ResourceType": change.type,
                 "Properties": change.new_properties,
                 "ResourceStatus": f"{change.operation}_FAILED",
-                "Timestamp": parts.now_iso(),
+                "Timestamp": internals.now_iso(),
             }
         change.pending = error.pending if isinstance(error, Failed) else None
         change.has_vanished = isinstance(error, Vanished)
@@ -486,7 +487,7 @@ class Deployment:
         self.stack.resources[logical_id] = {
             **old,
             "ResourceStatus": "UPDATE_COMPLETE",
-            "Timestamp": parts.now_iso(),
+            "Timestamp": internals.now_iso(),
         }
         self._ids_to_revert.discard(logical_id)
         self._add_event(logical_id, change, "COMPLETE", physical_id=old["PhysicalResourceId"])
@@ -513,7 +514,7 @@ class Deployment:
             resource_type,
             properties,
             self.cancel,
-            retain_replaced=policy in parts.RETAINING_POLICIES,
+            retain_replaced=policy in internals.RETAINING_POLICIES,
         )
 
     def _add_event(

@@ -21,9 +21,10 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.host.journal import Journal
-from playground.server import authorization, parts
-from playground.server.authorization import Permission, Session
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.iam import authorization
+from playground.server.iam.authorization import Permission, Session
+from playground.server.internals import Record
 
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -101,7 +102,7 @@ class CallLogMiddleware:
 
         Return IAM's error message if the call is denied, or an empty string if it is allowed.
         """
-        with parts.request_scope(request.account, request.region):
+        with internals.request_scope(request.account, request.region):
             permissions = [*_list_required_permissions(request)]
             denial = authorization.find_denial_message(request.session, permissions)
         self._journal.write(
@@ -148,11 +149,11 @@ def _derive_main_permission(request: Request) -> Permission:
     """Return the action and the resource ARN of a request, without condition keys."""
     service = request.service
     arguments = (service, request.method, request.path, request.headers, request.body)
-    action = parts.iam_actions.extract_iam_action(*arguments, request.query)
+    action = internals.iam_actions.extract_iam_action(*arguments, request.query)
     if not action:  # ministack knows neither all services nor CloudWatch's protocol.
         operation = re.split(r"[./]", request.headers.get("x-amz-target", request.path))[-1]
-        action = f"{parts.iam_actions.SERVICE_TO_IAM_NAMESPACE.get(service, service)}:{operation}"
-    resource = parts.iam_actions.extract_resource_arn(
+        action = f"{internals.iam_actions.SERVICE_TO_IAM_NAMESPACE.get(service, service)}:{operation}"
+    resource = internals.iam_actions.extract_resource_arn(
         *arguments, {**request.query, **request.form}, request.region, request.account
     )
     return Permission(action, resource)
@@ -172,7 +173,7 @@ def _list_required_permissions(request: Request) -> Iterator[Permission]:
             yield from _list_ssm_permissions(request, call)
         case "route53":
             yield _derive_route53_permission(request, call)
-        case "kms" if key := parts.kms._resolve_key(json.loads(request.body).get("KeyId", "")):
+        case "kms" if key := internals.kms._resolve_key(json.loads(request.body).get("KeyId", "")):
             context = {f"aws:ResourceTag/{tag['TagKey']}": tag["TagValue"] for tag in key.get("Tags", ())}
             yield Permission(call.action, key["Arn"], context)
         case "events":  # Unlike ministack, AWS leaves the default event bus out of a rule's ARN.
@@ -201,7 +202,7 @@ def _derive_route53_permission(request: Request, call: Permission) -> Permission
 def _list_cloudformation_permissions(request: Request, call: Permission) -> Iterator[Permission]:
     """Yield the permissions for the stack of a CloudFormation request, and for the service role that it passes."""
     if call.resource == "*" and "ChangeSetName" in request.form:
-        _, change_set = parts.changesets._find_change_set(request.form["ChangeSetName"][0], "")
+        _, change_set = internals.changesets._find_change_set(request.form["ChangeSetName"][0], "")
         call = replace(call, resource=change_set["StackId"]) if change_set else call
     yield call
     for role in request.form.get("RoleARN", ()):
@@ -212,7 +213,7 @@ def _list_ssm_permissions(request: Request, call: Permission) -> Iterator[Permis
     """Yield the permissions for each parameter that an SSM request names, with its tags as condition keys."""
     arguments, prefix = json.loads(request.body), f"arn:aws:ssm:{request.region}:{request.account}:parameter/"
     for arn in [prefix + name.lstrip("/") for name in arguments.get("Names", ())] or [call.resource]:
-        context = {f"aws:ResourceTag/{key}": value for key, value in parts.ssm._tags.get(arn, {}).items()}
+        context = {f"aws:ResourceTag/{key}": value for key, value in internals.ssm._tags.get(arn, {}).items()}
         # The ARN of a public parameter has no account number.
         resource = arn.replace(f":{request.account}:parameter/aws/service/", "::parameter/aws/service/")
         yield Permission(call.action, resource, context)
@@ -247,7 +248,7 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
 
 def _get_tag_condition_keys(identifier: str) -> dict[str, str]:
     """Return the tags of an EC2 resource as IAM condition keys of the form `aws:ResourceTag/NAME`."""
-    return {f"aws:ResourceTag/{tag['Key']}": tag["Value"] for tag in parts.ec2._tags.get(identifier, [])}
+    return {f"aws:ResourceTag/{tag['Key']}": tag["Value"] for tag in internals.ec2._tags.get(identifier, [])}
 
 
 def _get_attribute_condition_keys(form: Mapping[str, list[str]]) -> dict[str, str]:
@@ -269,7 +270,7 @@ def _list_s3_permissions(request: Request, call: Permission) -> Iterator[Permiss
         return
     if call.action == "s3:DeleteObject" and b"<VersionId>" in request.body.partition(b"</Object>")[0]:
         call = replace(call, action="s3:DeleteObjectVersion")
-    checks = parts.iam_actions.s3_additional_checks(
+    checks = internals.iam_actions.s3_additional_checks(
         request.method, request.path, request.headers, request.body, request.query
     )
     for permission in (call, *(Permission(action, resource) for action, resource in checks)):
@@ -290,7 +291,7 @@ def _list_s3_permissions(request: Request, call: Permission) -> Iterator[Permiss
 
 def _list_kms_permissions(action: str, object_arn: str, headers: Mapping[str, str]) -> Iterator[Permission]:
     """Yield the permission for the KMS key that an S3 object's headers name, if they name one."""
-    if key := parts.kms._resolve_key(headers.get(KMS_KEY_HEADER)):
+    if key := internals.kms._resolve_key(headers.get(KMS_KEY_HEADER)):
         context = {"aws:ViaAWSService": "true", "kms:EncryptionContext:aws:s3:arn": object_arn}
         yield Permission(action, key["Arn"], context)
 
@@ -298,7 +299,9 @@ def _list_kms_permissions(action: str, object_arn: str, headers: Mapping[str, st
 def _find_bucket(location: str) -> Record:
     """Return the bucket that an ARN or a path names, in any account, or an empty dictionary if it is missing."""
     wanted = location.removeprefix(S3_ARN_PREFIX).lstrip("/").partition("/")[0]
-    return next((bucket for (_, name), bucket in list(parts.s3._buckets._data.items()) if name == wanted), {})
+    return next(
+        (bucket for (_, name), bucket in list(internals.s3._buckets._data.items()) if name == wanted), {}
+    )
 
 
 async def _send_access_denied_response(request: Request, message: str, receive: Receive, send: Send) -> None:
@@ -309,17 +312,17 @@ async def _send_access_denied_response(request: Request, message: str, receive: 
     while (await receive()).get("more_body"):
         pass
     codes = {"ec2": "UnauthorizedOperation", "logs": "AccessDeniedException", "ssm": "AccessDeniedException"}
-    status, headers, body = parts.iam_actions.access_denied_response(
+    status, headers, body = internals.iam_actions.access_denied_response(
         request.service,
         "",
         "",
-        parts.new_uuid(),
+        internals.new_uuid(),
         error_code=codes.get(request.service, ""),
         message=message,
         headers=request.headers,
     )
     if request.service == "s3":  # S3 names the bucket's region even when it denies a request.
-        region = _find_bucket(request.path).get("region") or parts.get_region()
+        region = _find_bucket(request.path).get("region") or internals.get_region()
         headers = {**headers, "x-amz-bucket-region": region}
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": status, "headers": encoded})

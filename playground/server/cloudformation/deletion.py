@@ -8,10 +8,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 
-from playground.server import parts
-from playground.server.graph import Graph, reverse_graph, walk_graph
-from playground.server.kinds import HandlerRegistry, ResourceRequest
-from playground.server.stack import Record, Stack
+from playground.server import internals
+from playground.server.cloudformation.graph import Graph, reverse_graph, walk_graph
+from playground.server.cloudformation.resource_handlers import HandlerRegistry, ResourceRequest
+from playground.server.cloudformation.stack import Stack
+from playground.server.internals import Record
 
 CLEANUP_DELETE_ATTEMPTS = 3
 """How many times CloudFormation tries to delete a resource after an update, before it drops the resource from the
@@ -64,7 +65,7 @@ class Deletion:
         record = self._to_delete.get(logical)
         if record is None:
             return True
-        if self._get_policy(logical) in parts.RETAINING_POLICIES:
+        if self._get_policy(logical) in internals.RETAINING_POLICIES:
             self._add_event(logical, record, "DELETE_SKIPPED")
             self._remove_from_stack(logical, record)
             return True
@@ -91,7 +92,7 @@ class Deletion:
         )
         try:
             if self._get_policy(logical_id) == "Snapshot":
-                parts.snapshot_resource(resource_type, physical_id, properties)
+                internals.snapshot_resource(resource_type, physical_id, properties)
             self._registry.get_handler(resource_type).delete(
                 ResourceRequest(self._stack, logical_id, resource_type, properties), physical_id
             )
@@ -124,7 +125,7 @@ def delete_stack(
         stack.set_status("DELETE_FAILED", format_failure_reason("delete", deletion.failed_ids))
         return False
     for output in stack.record.get("Outputs", []):
-        parts.exports.pop(output.get("ExportName"), None)
+        internals.exports.pop(output.get("ExportName"), None)
     stack.set_status("DELETE_COMPLETE")
     return True
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from playground.server import parts
-from playground.server.slow_dns import Answer, Propagation
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.internals import Record
+from playground.server.route53.slow_dns import Answer, Propagation
 
-route53, ec2 = parts.route53, parts.ec2
+route53, ec2 = internals.route53, internals.ec2
 
 REPLACING_PROPERTIES = {
     "AWS::Route53::HostedZone": ("Name",),
@@ -95,7 +95,7 @@ def build_handlers(propagation: Propagation) -> dict[str, Record]:
     """Return the CloudFormation handlers for hosted zones and record set groups, keyed by resource type."""
     return {
         "AWS::Route53::HostedZone": {
-            **parts.provisioners._RESOURCE_HANDLERS["AWS::Route53::HostedZone"],
+            **internals.provisioners._RESOURCE_HANDLERS["AWS::Route53::HostedZone"],
             "create": create_zone,
             "update": update_zone_comment,
             "delete": delete_zone,
@@ -121,7 +121,7 @@ def create_zone(logical: str, properties: Record, stack: str) -> tuple[str, Reco
                 f"The VPC {vpc['VPCId']} in region {vpc['VPCRegion']} has already been associated with the hosted zone"
                 f" with the same domain name {name} (ConflictingDomainExists)"
             )
-    zone_id, attributes = parts.provisioners._r53_hosted_zone_create(
+    zone_id, attributes = internals.provisioners._r53_hosted_zone_create(
         logical, {**properties, "Name": name}, stack
     )
     route53._zones[zone_id] |= {"private": bool(vpcs), "vpcs": vpcs}
@@ -144,7 +144,7 @@ def delete_zone(physical: str, _properties: Record) -> None:
             "The specified hosted zone contains non-required resource record sets and so cannot be deleted."
             " (HostedZoneNotEmpty)"
         )
-    parts.provisioners._r53_hosted_zone_delete(physical, {})
+    internals.provisioners._r53_hosted_zone_delete(physical, {})
 
 
 def create_record_set_group(
@@ -152,7 +152,7 @@ def create_record_set_group(
 ) -> tuple[str, Record]:
     """Create the records of a RecordSetGroup in one change."""
     _change_record_sets(propagation, properties["HostedZoneId"], [], _build_record_sets(properties))
-    return f"{stack}-{logical}-{parts.new_uuid()[:8]}", {}
+    return f"{stack}-{logical}-{internals.new_uuid()[:8]}", {}
 
 
 def update_record_set_group(
@@ -172,7 +172,7 @@ def delete_record_set_group(propagation: Propagation, _physical_id: str, propert
 
 
 def _build_record_sets(properties: Record) -> list[Record]:
-    return [parts.provisioners._r53_record_set_build_rs(record) for record in properties["RecordSets"]]
+    return [internals.provisioners._r53_record_set_build_rs(record) for record in properties["RecordSets"]]
 
 
 def _change_record_sets(

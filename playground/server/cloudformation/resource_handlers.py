@@ -2,8 +2,8 @@
 
 A `ResourceHandler` performs one operation on one resource, and either returns or raises. `deployment.py` is
 responsible for the order, the rollback and the stack events. `MinistackHandler` delegates to ministack, and its
-subclasses add checks for specific types. Custom resources and nested stacks have their handlers in `custom.py` and
-`nested.py`.
+subclasses add checks for specific types. Custom resources and nested stacks have their handlers in
+`custom_resources.py` and `nested_stacks.py`.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from fnmatch import fnmatchcase
 from typing import Protocol
 from urllib.parse import urlparse
 
-from playground.server import parts
-from playground.server.graph import CancellationToken
-from playground.server.stack import STACK_TYPE, Record, Stack
+from playground.server import internals
+from playground.server.cloudformation.graph import CancellationToken
+from playground.server.cloudformation.stack import STACK_TYPE, Stack
+from playground.server.internals import Record
 
 BLOCKING_TYPES = frozenset(
     {"AWS::EC2::Instance", "AWS::CloudFormation::WaitCondition", "AWS::Route53::RecordSetGroup"}
@@ -141,13 +142,13 @@ class MinistackHandler(ResourceHandler):
     def create(self, request: ResourceRequest) -> ResourceResult:
         """Create the resource through ministack."""
         # IAM is global, so stacks of the same name in two regions must get different names for their roles.
-        parts.NAME_SEED.set(parts.get_region() if request.type.startswith("AWS::IAM::") else "")
+        internals.NAME_SEED.set(internals.get_region() if request.type.startswith("AWS::IAM::") else "")
         with self._get_lock(request), record_operation_in_journal(request, "create") as journal_fields:
-            physical_id, attributes = parts.provision_resource(
+            physical_id, attributes = internals.provision_resource(
                 request.type, request.logical_id, request.properties, request.stack.name
             )
             journal_fields["physical"] = physical_id
-        return ResourceResult(physical_id, attributes, parts.NAME_SEED.get())
+        return ResourceResult(physical_id, attributes, internals.NAME_SEED.get())
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
         """Update the resource through ministack.
@@ -155,15 +156,15 @@ class MinistackHandler(ResourceHandler):
         The context variables are local to this thread, so they need not be reset.
         """
         deferred: list[tuple[Callable[..., object], tuple[object, ...], dict[str, object]]] = []
-        parts.NAME_SEED.set(old.get("_name_seed", ""))
-        parts.RETAIN_REPLACED.set(request.retain_replaced)
-        parts.DEFERRED_DELETES.set(deferred)
+        internals.NAME_SEED.set(old.get("_name_seed", ""))
+        internals.RETAIN_REPLACED.set(request.retain_replaced)
+        internals.DEFERRED_DELETES.set(deferred)
         physical_id = old["PhysicalResourceId"]
         with (
             self._get_lock(request),
             record_operation_in_journal(request, "update", physical_id) as journal_fields,
         ):
-            physical_id, attributes = parts.update_resource(
+            physical_id, attributes = internals.update_resource(
                 request.type,
                 physical_id,
                 old_properties,
@@ -177,14 +178,17 @@ class MinistackHandler(ResourceHandler):
             _bind_arguments(function, arguments, keywords) for function, arguments, keywords in deferred
         ]
         return ResourceResult(
-            physical_id, {**old.get("Attributes", {}), **attributes}, parts.NAME_SEED.get(), deferred_deletes
+            physical_id,
+            {**old.get("Attributes", {}), **attributes},
+            internals.NAME_SEED.get(),
+            deferred_deletes,
         )
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Delete the resource through ministack."""
-        parts.DEFERRED_DELETES.set(None)
+        internals.DEFERRED_DELETES.set(None)
         with self._get_lock(request), record_operation_in_journal(request, "delete", physical):
-            parts.delete_resource(
+            internals.delete_resource(
                 request.type, physical, request.properties, request.stack.name, request.logical_id
             )
 
@@ -212,7 +216,7 @@ class Function(MinistackHandler):
                 f"1 validation error detected: Value '{name}' at 'functionName' failed to satisfy constraint: "
                 f"Member must have length less than or equal to {MAX_FUNCTION_NAME_LENGTH}"
             )
-        if name in parts.lambda_svc._functions:
+        if name in internals.lambda_svc._functions:
             raise Failed(f"Function already exist: {name} (Service: Lambda, Status Code: 409)")
         result = super().create(request)
         _store_vpc_config(request, result.physical_id)
@@ -224,11 +228,11 @@ class Function(MinistackHandler):
         Lambda deletes the function's network interfaces in those groups later. Raise Failed if the function or its
         new code has been deleted outside CloudFormation.
         """
-        if (name := old["PhysicalResourceId"]) not in parts.lambda_svc._functions:
+        if (name := old["PhysicalResourceId"]) not in internals.lambda_svc._functions:
             raise Failed(f"Function not found: {name} (Service: Lambda, Status Code: 404)")
         code = request.properties.get("Code", {})
         has_new_code = "S3Key" in code and code != old_properties.get("Code")
-        if has_new_code and parts.s3._get_object_data(code["S3Bucket"], code["S3Key"]) is None:
+        if has_new_code and internals.s3._get_object_data(code["S3Bucket"], code["S3Key"]) is None:
             raise Failed(
                 "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified key does"
                 " not exist. (Service: Lambda, Status Code: 400)"
@@ -269,7 +273,7 @@ class SecurityGroupHandler(MinistackHandler):
         """
         if role := self._function_handler.cleanup_role_by_group.pop(physical, ""):
             time.sleep(INTERFACE_CLEANUP_SECONDS)
-            if role not in parts.iam._roles:
+            if role not in internals.iam._roles:
                 raise Failed(
                     f"resource {physical} has a dependent object (Service: Ec2, Status Code: 400, "
                     "Error Code: DependencyViolation)"
@@ -288,7 +292,7 @@ class IamPolicyHandler(MinistackHandler):
         """
         self._check_policy_sizes(request)
         for arn in request.properties.get("ManagedPolicyArns", ()):
-            if ":aws:policy/" not in arn and arn not in parts.iam._policies:
+            if ":aws:policy/" not in arn and arn not in internals.iam._policies:
                 raise Failed(
                     f"Policy {arn} does not exist or is not attachable. (Service: Iam, Status Code: 404)"
                 )
@@ -321,7 +325,7 @@ class KmsKeyHandler(MinistackHandler):
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
         """Update the key, or raise Failed if its current policy does not allow the change."""
-        key = parts.kms._resolve_key(old["PhysicalResourceId"])
+        key = internals.kms._resolve_key(old["PhysicalResourceId"])
         rotation_changed, description_changed = (
             old_properties.get(name) != request.properties.get(name)
             for name in ("EnableKeyRotation", "Description")
@@ -335,7 +339,8 @@ class KmsKeyHandler(MinistackHandler):
         for action in required_actions:
             if not _key_policy_allows_account_root(json.loads(key["Policy"]), action):
                 raise Failed(
-                    f"User: {parts.get_account_id()} is not authorized to perform: {action} on resource: {key['Arn']} "
+                    f"User: {internals.get_account_id()} is not authorized to perform: {action}"
+                    f" on resource: {key['Arn']} "
                     "because no resource-based policy allows the action (Service: Kms, Status Code: 400, "
                     "Error Code: AccessDeniedException)"
                 )
@@ -344,9 +349,9 @@ class KmsKeyHandler(MinistackHandler):
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Schedule the deletion of a KMS key, but keep the key usable for S3.
 
-        The key gets a marker that exempts it from ``hooks.enforce_kms_key_state``.
+        The key gets a marker that exempts it from ``enforce_kms_key_state``.
         """
-        (parts.kms._resolve_key(physical) or {})["_left"] = True
+        (internals.kms._resolve_key(physical) or {})["_left"] = True
         super().delete(request, physical)
 
 
@@ -396,7 +401,7 @@ class AuthorizingHandler(ResourceHandler):
         names = {**string_properties, "name": physical_id or name_before_creation}
         names |= {
             f"aws:ResourceTag/{key}": value
-            for key, value in parts.tag_map(request.properties.get("Tags")).items()
+            for key, value in internals.tag_map(request.properties.get("Tags")).items()
         }
         if "KeyPolicy" in request.properties:
             names["KeyPolicy"] = json.dumps(request.properties["KeyPolicy"])
@@ -495,7 +500,7 @@ def _store_vpc_config(request: ResourceRequest, function_name: str) -> None:
     ministack itself drops this property. If the request has no VpcConfig, the stored one is kept.
     """
     if vpc_config := request.properties.get("VpcConfig"):
-        parts.lambda_svc._functions[function_name]["config"]["VpcConfig"] = vpc_config
+        internals.lambda_svc._functions[function_name]["config"]["VpcConfig"] = vpc_config
 
 
 def _measure_policy_size(documents: Iterable[object]) -> int:

@@ -14,8 +14,10 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from playground.server import authorization, parts, routing
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.ec2 import routing
+from playground.server.iam import authorization
+from playground.server.internals import Record
 
 UNREACHABLE_ADDRESS = "127.0.0.1:1"
 """An address on which nothing listens."""
@@ -39,7 +41,7 @@ def issue_session_token(function: Record, code: bytes, event: object = None) -> 
         is_legacy |= any(
             stack.get("StackId") == event.get("StackId")
             and "UserData1" not in stack["_template"]["Resources"]
-            for stack in list(parts.stacks._data.values())
+            for stack in list(internals.stacks._data.values())
         )
     session = authorization.Session(function["Role"].rpartition("/")[2], function["FunctionArn"])
     prefix = base64.b64encode(hashlib.sha256(repr(session).encode()).digest()).decode()[
@@ -60,7 +62,7 @@ def build_restriction_variables(function: Record, control_dir: Path) -> dict[str
 
 def build_network_restriction_variables(function: Record) -> dict[str, str]:
     """Return the environment variables that restrict a function to the networks it could reach on AWS."""
-    vpc = ipaddress.IPv4Network(parts.ec2._vpcs[parts.ec2._DEFAULT_VPC_ID]["CidrBlock"])
+    vpc = ipaddress.IPv4Network(internals.ec2._vpcs[internals.ec2._DEFAULT_VPC_ID]["CidrBlock"])
     playground_range = next(vpc.subnets(new_prefix=24))  # This range has the playground's own addresses.
     subnets = (function.get("VpcConfig") or {}).get("SubnetIds")
     if not subnets:
@@ -84,5 +86,5 @@ def _get_certificate_variables() -> dict[str, str]:
     The result is cached, because the certificate does not change while the playground runs.
     """
     environment: dict[str, str] = {}
-    parts.trust_gateway(environment)
+    internals.trust_gateway(environment)
     return environment

@@ -17,11 +17,16 @@ import time
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlencode
 
-from playground.server import parts
+from playground.server import internals
+from playground.server.cloudformation.graph import CancellationToken
+from playground.server.cloudformation.resource_handlers import (
+    Failed,
+    ResourceHandler,
+    ResourceRequest,
+    ResourceResult,
+)
 from playground.server.control_files import ControlFiles
-from playground.server.graph import CancellationToken
-from playground.server.kinds import Failed, ResourceHandler, ResourceRequest, ResourceResult
-from playground.server.stack import Record
+from playground.server.internals import Record
 
 MAX_RESPONSE_BYTES = 4096
 """CloudFormation's size limit for a whole response."""
@@ -167,21 +172,21 @@ def _build_event_and_response_token(
 
     The token is part of the event's ResponseURL.
     """
-    token = str(parts.new_uuid())
+    token = str(internals.new_uuid())
     event = {
         "RequestType": request_type,
-        "RequestId": str(parts.new_uuid()),
+        "RequestId": str(internals.new_uuid()),
         "StackId": request.stack.id,
         "ResponseURL": _presign_response_url(token),
         "ServiceToken": request.properties.get("ServiceToken", ""),
         "ResourceType": request.type,
         "LogicalResourceId": request.logical_id,
-        "ResourceProperties": parts.as_strings(request.properties),
+        "ResourceProperties": internals.as_strings(request.properties),
     }
     if physical is not None:
         event["PhysicalResourceId"] = physical
     if old_properties is not None:
-        event["OldResourceProperties"] = parts.as_strings(old_properties)
+        event["OldResourceProperties"] = internals.as_strings(old_properties)
     return event, token
 
 
@@ -198,7 +203,7 @@ def _presign_response_url(token: str) -> str:
         "X-Amz-Expires": RESPONSE_URL_SECONDS,
         "X-Amz-Signature": token.replace("-", ""),
     }
-    return f"{parts.response_url(token)}?{urlencode(query)}"
+    return f"{internals.response_url(token)}?{urlencode(query)}"
 
 
 def _ask(request: ResourceRequest, event: Record, token: str, control_files: ControlFiles) -> Record:
@@ -211,14 +216,14 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
         timeout = int(request.properties.get("ServiceTimeout", DEFAULT_TIMEOUT_SECONDS))
     except ValueError:
         return {"Status": "FAILED", "Reason": "ServiceTimeout must be a number of seconds."}
-    record, config, _ = parts.find_function(event["ServiceToken"])
+    record, config, _ = internals.find_function(event["ServiceToken"])
     if record is None or config is None:
         return {"Status": "FAILED", "Reason": f"Function not found: {event['ServiceToken']}"}
     if not _is_invoked_on_schedule(config["FunctionArn"]) and control_files.delete_if_exists("idle"):
         return {"Status": "FAILED", "Reason": f"{INACTIVE_FUNCTION_MESSAGE}: {event['ServiceToken']}"}
-    response_received = parts.register_token(token)
+    response_received = internals.register_token(token)
     context = contextvars.copy_context()
-    function = parts.execution_record(record, config)
+    function = internals.execution_record(record, config)
     delays = [0.0, *map(float, control_files.read_lines("retries"))]
     concurrency_limit = int("".join(control_files.read_lines("at-most")) or DEFAULT_CONCURRENCY_LIMIT)
     for _ in (event, *control_files.read_lines("copies")):
@@ -231,8 +236,8 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
     has_response = _wait_for_response(response_received, timeout, request.cancel, control_files)
     if f"{event['RequestType']} {event['ResourceType']}" in control_files.read_lines("lose"):
         has_response = not control_files.delete_if_exists("lose")
-    with parts.answers_lock:
-        response = (parts.answers.pop(token, None) or {}).get("result")
+    with internals.answers_lock:
+        response = (internals.answers.pop(token, None) or {}).get("result")
     if has_response and isinstance(response, dict):
         return _mark_response_if_invalid(response)
     if request.cancel.is_set():
@@ -249,9 +254,9 @@ def _is_invoked_on_schedule(function_arn: str) -> bool:
     """Return whether an enabled EventBridge schedule invokes the function."""
     return any(
         target["Arn"] == function_arn
-        for key, rule in parts.eventbridge._rules.items()
+        for key, rule in internals.eventbridge._rules.items()
         if rule.get("ScheduleExpression") and rule["State"] == "ENABLED"
-        for target in parts.eventbridge._targets.get(key, ())
+        for target in internals.eventbridge._targets.get(key, ())
     )
 
 
@@ -295,7 +300,7 @@ def _invoke_with_retries(
         time.sleep(delay)
         try:
             with _concurrency_limiter.acquire_slot(concurrency_limit):
-                failed = parts.execute_function(function, event).get("error")
+                failed = internals.execute_function(function, event).get("error")
             if not failed:
                 return
         except Exception:

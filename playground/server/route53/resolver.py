@@ -21,8 +21,9 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from playground.server import limits, zones
-from playground.server.slow_dns import Answer, AnswerCache, Propagation
+from playground.server import limits
+from playground.server.route53 import hosted_zones
+from playground.server.route53.slow_dns import Answer, AnswerCache, Propagation
 
 DNS_PORT = 53
 MAX_UDP_RESPONSE_BYTES = 512
@@ -41,7 +42,7 @@ class Resolver:
 
     def __init__(self, addresses: Mapping[str, str], control_dir: Path, propagation: Propagation) -> None:
         self._control_dir = control_dir
-        self._cache = AnswerCache(partial(zones.look_up, propagation), control_dir)
+        self._cache = AnswerCache(partial(hosted_zones.look_up, propagation), control_dir)
         self._addresses = {f"{name}.": address for name, address in addresses.items()}
 
     def start(self, address: str) -> None:

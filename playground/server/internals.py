@@ -1,10 +1,12 @@
 """Re-export the parts of ministack that this package uses. Check them after upgrading ministack.
 
-ministack has no public interface for these parts, so most of their original names are private. `hooks.py` patches
-some of them.
+ministack has no public interface for these parts, so most of their original names are private. The other modules
+patch some of them.
 """
 
 from __future__ import annotations
+
+from typing import Any
 
 from ministack.core import iam_actions, iam_evaluator, lambda_runtime, tls
 from ministack.core.concurrency import run_reentrant
@@ -71,6 +73,7 @@ __all__ = [
     "NO_VALUE",
     "RETAINING_POLICIES",
     "RETAIN_REPLACED",
+    "Record",
     "add_event",
     "answers",
     "answers_lock",
@@ -133,3 +136,7 @@ __all__ = [
     "update_resource",
     "with_stack_tags",
 ]
+
+
+Record = dict[str, Any]
+"""JSON-like data, in ministack's format."""

@@ -8,11 +8,11 @@ import string
 from typing import cast
 
 from playground.host.journal import Journal
-from playground.server import parts
-from playground.server.deletion import delete_stack
-from playground.server.deployment import Deployment
-from playground.server.graph import CancellationToken
-from playground.server.kinds import (
+from playground.server import internals
+from playground.server.cloudformation.deletion import delete_stack
+from playground.server.cloudformation.deployment import Deployment
+from playground.server.cloudformation.graph import CancellationToken
+from playground.server.cloudformation.resource_handlers import (
     Failed,
     HandlerRegistry,
     ResourceHandler,
@@ -20,7 +20,8 @@ from playground.server.kinds import (
     ResourceResult,
     record_operation_in_journal,
 )
-from playground.server.stack import REVISION_KEYS, STACK_TYPE, Record, Revision, Stack
+from playground.server.cloudformation.stack import REVISION_KEYS, STACK_TYPE, Revision, Stack
+from playground.server.internals import Record
 
 NAME_SUFFIX_LENGTH_RANGE = 6, 13
 """The minimum and maximum length of the random suffix of a nested stack's name."""
@@ -112,23 +113,24 @@ class Nested(ResourceHandler):
         suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - the suffix is not a secret
         suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the suffix is not a secret
         name = f"{request.stack.name}-{request.logical_id}-{suffix}"
-        arn = f"arn:aws:cloudformation:{parts.get_region()}:{parts.get_account_id()}:stack/{name}/{parts.new_uuid()}"
+        region, account = internals.get_region(), internals.get_account_id()
+        arn = f"arn:aws:cloudformation:{region}:{account}:stack/{name}/{internals.new_uuid()}"
         record = {
             "StackName": name,
             "StackId": arn,
             "StackStatus": "CREATE_IN_PROGRESS",
-            "CreationTime": parts.now_iso(),
+            "CreationTime": internals.now_iso(),
             "Outputs": [],
             "DisableRollback": False,
             "Capabilities": request.stack.record.get("Capabilities", []),
             "ParentId": request.stack.id,
             "RootId": request.stack.record.get("RootId", request.stack.id),
-            "_region": parts.get_region(),
+            "_region": internals.get_region(),
             "_resources": {},
             **revision,
         }
-        parts.stacks[name] = record
-        parts.stack_events[arn] = []
+        internals.stacks[name] = record
+        internals.stack_events[arn] = []
         child = Stack(record, self._journal)
         child.set_status("CREATE_IN_PROGRESS")
         return child
@@ -145,13 +147,13 @@ def _fetch_template_and_build_stack_fields(properties: Record) -> Record:
         {"Key": name, "Value": _stringify_parameter(name, value)}
         for name, value in (properties.get("Parameters") or {}).items()
     ]
-    template = parts.apply_transforms(parts.parse_template(body), provided)
+    template = internals.apply_transforms(internals.parse_template(body), provided)
     if unknown := [
         parameter["Key"] for parameter in provided if parameter["Key"] not in template.get("Parameters", {})
     ]:
         raise Failed(f"Parameters: [{', '.join(unknown)}] do not exist in the template")
-    parameters = parts.resolve_parameters(template, provided)
-    tags = parts.tag_map(properties.get("Tags"))
+    parameters = internals.resolve_parameters(template, provided)
+    tags = internals.tag_map(properties.get("Tags"))
     return {
         "Description": template.get("Description", ""),
         "Parameters": [
@@ -162,7 +164,7 @@ def _fetch_template_and_build_stack_fields(properties: Record) -> Record:
         "_template": template,
         "_template_body": body,
         "_resolved_params": parameters,
-        "_conditions": parts.evaluate_conditions(template, parameters),
+        "_conditions": internals.evaluate_conditions(template, parameters),
     }
 
 
@@ -176,7 +178,7 @@ def _stringify_parameter(name: str, value: object) -> str:
 
 
 def _fetch_template_body(url: str) -> str:
-    body, error = parts.fetch_template({"TemplateURL": [url]})
+    body, error = internals.fetch_template({"TemplateURL": [url]})
     if error is not None or not body:
         raise Failed(f"TemplateURL must reference a valid S3 object to which you have access: {url}")
     return cast("str", body)

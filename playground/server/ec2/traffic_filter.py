@@ -17,8 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from playground.machines.network import Network
-from playground.server import function_environment, parts
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.aws_lambda import function_environment
+from playground.server.internals import Record
 
 RESOURCE_TYPES = ("AWS::EC2::SecurityGroup", "AWS::EC2::SecurityGroupIngress", "AWS::EC2::NetworkInterface")
 """The resource types that change the rules of a security group, or the addresses that belong to one."""
@@ -59,11 +60,11 @@ class TrafficFilter:
     def install(self) -> None:
         """Patch ministack to reconcile the rulesets after each change, and to run the VPC's functions behind them."""
         for resource_type in RESOURCE_TYPES:
-            handler = parts.provisioners._RESOURCE_HANDLERS[resource_type]
+            handler = internals.provisioners._RESOURCE_HANDLERS[resource_type]
             handler |= {verb: self._reconcile_after(handler[verb]) for verb in ("create", "update", "delete")}
-        for name, action in list(parts.ec2._ACTION_MAP.items()):
+        for name, action in list(internals.ec2._ACTION_MAP.items()):
             if name.startswith(RULE_ACTION_PREFIXES):
-                parts.ec2._ACTION_MAP[name] = self._reconcile_after(action)
+                internals.ec2._ACTION_MAP[name] = self._reconcile_after(action)
         build_variables = function_environment.build_network_restriction_variables
         function_environment.build_network_restriction_variables = lambda function: (
             build_variables(function) | self._attach_function(function)
@@ -76,7 +77,7 @@ class TrafficFilter:
         with self._lock:
             groups_by_address = {address: groups for groups, address in self._function_addresses.items()} | {
                 interface["PrivateIpAddress"]: frozenset(group["GroupId"] for group in interface["Groups"])
-                for interface in list(parts.ec2._network_interfaces.values())
+                for interface in list(internals.ec2._network_interfaces.values())
             }
             for address in groups_by_address:
                 self._network.load_ruleset(address, self._render_ruleset(address, groups_by_address))
@@ -98,7 +99,7 @@ class TrafficFilter:
         groups = frozenset(config["SecurityGroupIds"])
         with self._lock:
             if groups not in self._function_addresses:
-                subnet_prefix = parts.ec2._subnets[config["SubnetIds"][0]]["CidrBlock"].rpartition(".")[0]
+                subnet_prefix = internals.ec2._subnets[config["SubnetIds"][0]]["CidrBlock"].rpartition(".")[0]
                 self._function_addresses[groups] = (
                     f"{subnet_prefix}.{LAST_HOST_OCTET - len(self._function_addresses)}"
                 )
@@ -110,7 +111,7 @@ class TrafficFilter:
 
     def _render_ruleset(self, address: str, groups_by_address: Mapping[str, Collection[str]]) -> str:
         """Return the nftables ruleset for the network interface with this address."""
-        groups = [*filter(None, map(parts.ec2._security_groups.get, groups_by_address[address]))]
+        groups = [*filter(None, map(internals.ec2._security_groups.get, groups_by_address[address]))]
         inbound, outbound = (
             "\n".join(
                 line

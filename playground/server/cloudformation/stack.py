@@ -11,11 +11,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from playground.host.journal import Journal
-from playground.server import parts
-from playground.server.graph import Graph
-
-Record = dict[str, Any]
-"""JSON-like data, in ministack's format."""
+from playground.server import internals
+from playground.server.cloudformation.graph import Graph
+from playground.server.internals import Record
 
 STACK_TYPE = "AWS::CloudFormation::Stack"
 
@@ -42,7 +40,7 @@ class Stack:
     @classmethod
     def find(cls, name_or_id: str, journal: Journal) -> Stack | None:
         """Return the stack with this name or ID, or None if there is no such stack."""
-        for name, record in parts.stacks.items():
+        for name, record in internals.stacks.items():
             if name_or_id in (name, record.get("StackId")):
                 return cls(record, journal)
         return None
@@ -72,7 +70,7 @@ class Stack:
         """Set the stack's status, and record it in the stack's events and in the journal."""
         self.record["StackStatus"] = status
         self.record["StackStatusReason"] = reason
-        self.record["LastUpdatedTime"] = parts.now_iso()
+        self.record["LastUpdatedTime"] = internals.now_iso()
         self.add_event(self.name, STACK_TYPE, status, reason, self.id)
         self.write_status_to_journal()
 
@@ -86,7 +84,7 @@ class Stack:
         self, logical_id: str, resource_type: str, status: str, reason: str = "", physical_id: str = ""
     ) -> None:
         """Add an event to the stack's history, which DescribeStackEvents returns."""
-        parts.add_event(self.id, self.name, logical_id, resource_type, status, reason, physical_id)
+        internals.add_event(self.id, self.name, logical_id, resource_type, status, reason, physical_id)
 
 
 class Revision:
@@ -100,7 +98,7 @@ class Revision:
         self.template: Record = source.get("_template") or {}
         self.parameters: Record = source.get("_resolved_params") or {}
         self.tags: list[Record] = source.get("Tags") or []
-        self.conditions: dict[str, bool] = parts.evaluate_conditions(
+        self.conditions: dict[str, bool] = internals.evaluate_conditions(
             self.template, self.parameters, stack.name
         )
         self.definitions: dict[str, Record] = {
@@ -116,7 +114,7 @@ class Revision:
         """
         names = set(self.definitions)
         return {
-            logical_id: parts.extract_dependencies(self._prune_unused_branches(definition), names)
+            logical_id: internals.extract_dependencies(self._prune_unused_branches(definition), names)
             for logical_id, definition in self.definitions.items()
         }
 
@@ -135,13 +133,15 @@ class Revision:
         (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/341).
         """
         properties = self._resolve_references(self.definitions[logical].get("Properties") or {})
-        properties = {name: value for name, value in properties.items() if value is not parts.NO_VALUE}
+        properties = {name: value for name, value in properties.items() if value is not internals.NO_VALUE}
         if self.get_resource_type(logical).startswith("Custom::"):
             return properties, {}
         previous_values = (old or {}).get("_dynamic")
-        resolved, values = parts.resolve_dynamic_references(properties, previous_values, reuse_secrets=True)
+        resolved, values = internals.resolve_dynamic_references(
+            properties, previous_values, reuse_secrets=True
+        )
         if old is None or resolved != old["Properties"]:
-            resolved, values = parts.resolve_dynamic_references(properties, previous_values)
+            resolved, values = internals.resolve_dynamic_references(properties, previous_values)
         secrets = (value for literal, value in values.items() if literal.startswith(SECRET_REFERENCE_PREFIX))
         self._stack.journal.register_secrets_to_mask(secrets)
         return resolved, values
@@ -152,7 +152,7 @@ class Revision:
         CloudFormation sends the properties to the resource's service in this form.
         """
         stack = self._stack
-        tagged_properties: Record = parts.with_stack_tags(
+        tagged_properties: Record = internals.with_stack_tags(
             resource_type, properties, self.tags, stack.name, stack.id, logical_id
         )
         return tagged_properties
@@ -163,7 +163,7 @@ class Revision:
         The value is Delete, Retain, RetainExceptOnCreate or Snapshot.
         """
         return str(
-            parts.resource_policy(
+            internals.resource_policy(
                 self.template.get("Resources", {}).get(logical_id),
                 attribute,
                 self._stack.resources,
@@ -176,7 +176,7 @@ class Revision:
         remaining = {
             name: record for name, record in self._stack.resources.items() if name in self.definitions
         }
-        return parts.resolve_outputs(  # type: ignore[no-any-return]
+        return internals.resolve_outputs(  # type: ignore[no-any-return]
             self.template.get("Outputs", {}),
             self.conditions,
             remaining,
@@ -187,7 +187,7 @@ class Revision:
         )
 
     def _resolve_references(self, value: Any) -> Any:
-        return parts.resolve_references(
+        return internals.resolve_references(
             copy.deepcopy(value),
             self._stack.resources,
             *self._resolution_arguments,

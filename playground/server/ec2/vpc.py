@@ -10,9 +10,9 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from playground.host.json_files import write_atomically
-from playground.server import limits, parts
+from playground.server import internals, limits
 
-ec2 = parts.ec2
+ec2 = internals.ec2
 Parameters = dict[str, list[str]]
 Response = tuple[int, dict[str, str], bytes]
 
@@ -46,7 +46,7 @@ def set_up_default_vpc(prefix: str, first_subnet: int, file: Path) -> None:
             "Origin": "CreateRoute",
         }
     )
-    service = f"com.amazonaws.{parts.get_region()}.s3"
+    service = f"com.amazonaws.{internals.get_region()}.s3"
     ec2._create_vpc_endpoint({"ServiceName": [service], "RouteTableId.1": [table["RouteTableId"]]})
     resource_ids = {
         "vpc": vpc["VpcId"],
@@ -94,7 +94,7 @@ def build_api_actions(
         location_type = parameters.get("LocationType", ["region"])[0]
         filters = ec2._parse_filters(parameters)
         not_offered = limits.read_control_lines(control_dir, "not-offered")
-        region = parts.get_region()
+        region = internals.get_region()
         offering_items = ""
         for zone in (f"{region}{letter}" for letter in sorted(ZONE_LETTERS_BY_ID)):
             location = {"availability-zone": zone, "availability-zone-id": get_zone_id(zone)}.get(

@@ -18,8 +18,9 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
-from playground.server import denials, parts
-from playground.server.stack import Record
+from playground.server import internals
+from playground.server.iam import denials
+from playground.server.internals import Record
 
 BOUNDARY_PROPERTY = "PermissionsBoundary"
 USER_TOKEN_PREFIX = "role/"  # noqa: S105 - not a secret
@@ -57,7 +58,7 @@ def find_session(token: str) -> Session | None:
 
 def install_permissions_boundaries() -> None:
     """Make CloudFormation attach, change and remove the permissions boundary of a role, which ministack ignores."""
-    handlers = parts.provisioners._RESOURCE_HANDLERS["AWS::IAM::Role"]
+    handlers = internals.provisioners._RESOURCE_HANDLERS["AWS::IAM::Role"]
     create, update = handlers["create"], handlers["update"]
 
     def create_role(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
@@ -77,8 +78,8 @@ def install_permissions_boundaries() -> None:
 
 def install_bucket_policies() -> None:
     """Skip ministack's check of a foreign bucket's policy for a role, which it would mistake for the root user."""
-    allows = parts.s3._foreign_bucket_allows
-    parts.s3._foreign_bucket_allows = lambda *arguments: is_authorized_role.get() or allows(*arguments)
+    allows = internals.s3._foreign_bucket_allows
+    internals.s3._foreign_bucket_allows = lambda *arguments: is_authorized_role.get() or allows(*arguments)
 
 
 def install_character_escapes() -> None:
@@ -92,12 +93,12 @@ def install_character_escapes() -> None:
         )
         return re.compile(f"^{regex}$", re.IGNORECASE if ignore_case else 0)
 
-    parts.iam_evaluator._fnmatch_compile = compile_pattern
+    internals.iam_evaluator._fnmatch_compile = compile_pattern
 
 
 def _set_boundary(name: str, properties: Record) -> None:
     """Store a role's permissions boundary in ministack, or remove the boundary if `properties` has none."""
-    role = parts.iam._roles[name]
+    role = internals.iam._roles[name]
     if boundary := properties.get(BOUNDARY_PROPERTY):
         role[BOUNDARY_PROPERTY] = boundary
     else:
@@ -109,12 +110,12 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
 
     A role that does not exist has no permissions.
     """
-    evaluator, account = parts.iam_evaluator, parts.get_account_id()
+    evaluator, account = internals.iam_evaluator, internals.get_account_id()
     session_name = session.function_arn.rpartition(":")[2] or "session"
     principal = f"arn:aws:sts::{account}:assumed-role/{session.role_name}/{session_name}"
     injected = denials.read_injected_denials_of_role(session.role_name)
     policies = evaluator._gather_role_policies(session.role_name, account)
-    boundaries = evaluator._permissions_boundary(parts.iam._roles, session.role_name, account)
+    boundaries = evaluator._permissions_boundary(internals.iam._roles, session.role_name, account)
     session_context = {"aws:ViaAWSService": "false", "lambda:SourceFunctionArn": session.function_arn or None}
     for permission in permissions:
         action, resource = permission.action, permission.resource
@@ -122,11 +123,17 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
             return denials.format_denial(principal, action, resource, injected[action])
         context = {key.lower(): value for key, value in {**session_context, **permission.context}.items()}
         request = evaluator.EvalContext(
-            principal, "AssumedRole", account, action, resource, parts.get_region(), service_context=context
+            principal,
+            "AssumedRole",
+            account,
+            action,
+            resource,
+            internals.get_region(),
+            service_context=context,
         )
         results = {denials.BOUNDARY_POLICY: evaluator.evaluate(request, *boundaries)} if boundaries else {}
         result = evaluator.evaluate(request, policies)
-        if action.startswith("kms:") and (key := parts.kms._resolve_key(resource)):
+        if action.startswith("kms:") and (key := internals.kms._resolve_key(resource)):
             results["resource-based policy"] = evaluator.evaluate_resource_policy(key["Policy"], request)
             # A role that the key's policy names needs no permission of its own.
             result = evaluator.combine_resource_policy(result, request, key["Policy"], account)
@@ -145,8 +152,12 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
 def _find_bucket_policy(resource: str) -> tuple[str, str] | None:
     """Return the policy and the owner of the bucket that an ARN names, in any account, or None if it is missing."""
     wanted = resource.rpartition(":::")[2].partition("/")[0]
-    owner = next((account for account, name in list(parts.s3._buckets._data) if name == wanted), None)
-    return None if owner is None else (parts.s3._bucket_policies.get_scoped(owner, None, wanted) or "", owner)
+    owner = next((account for account, name in list(internals.s3._buckets._data) if name == wanted), None)
+    return (
+        None
+        if owner is None
+        else (internals.s3._bucket_policies.get_scoped(owner, None, wanted) or "", owner)
+    )
 
 
 def evaluate_resource_policy(policy: str, request: Any, role_name: str) -> Any:
@@ -154,7 +165,7 @@ def evaluate_resource_policy(policy: str, request: Any, role_name: str) -> Any:
 
     On AWS, ``aws:PrincipalArn`` is the ARN of the role, and not that of its session. All requests count as encrypted.
     """
-    role_arn = parts.iam._roles.get(role_name, {}).get("Arn", request.principal_arn)
-    return parts.iam_evaluator.evaluate_resource_policy(
+    role_arn = internals.iam._roles.get(role_name, {}).get("Arn", request.principal_arn)
+    return internals.iam_evaluator.evaluate_resource_policy(
         policy, replace(request, principal_arn=role_arn, secure_transport=True)
     )

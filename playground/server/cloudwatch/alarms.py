@@ -12,10 +12,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from playground.server import limits, parts
-from playground.server.stack import Record
+from playground.server import internals, limits
+from playground.server.internals import Record
 
-cloudwatch = parts.cloudwatch
+cloudwatch = internals.cloudwatch
 
 COMPARISONS = {"GreaterThanThreshold": operator.gt, "LessThanThreshold": operator.lt}
 STATISTICS: dict[str, Any] = {"Maximum": max, "Minimum": min, "Sum": sum, "SampleCount": len}

@@ -1,0 +1,1 @@
+"""Run the Lambda functions with the networks, credentials, quotas and faults that they would have on AWS."""
