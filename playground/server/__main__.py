@@ -36,19 +36,23 @@ from playground.machines.machines import BootableMachine, LaunchSpec, MachineMan
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
-from playground.server import hooks, internals, omissions, secrets_manager, speedups
+from playground.server import internals, omissions, secrets_manager, speedups, ssm
 from playground.server.account_limits_api import AccountLimitsMiddleware
-from playground.server.aws_lambda import quotas
+from playground.server.aws_lambda import quotas, workers
 from playground.server.aws_lambda.faults import LambdaFaultMiddleware
-from playground.server.cloudformation import eventual_consistency
+from playground.server.cloudformation import eventual_consistency, parameters, templates
+from playground.server.cloudformation.api import install_engine
 from playground.server.cloudformation.engine import Engine
-from playground.server.cloudwatch import alarms
+from playground.server.cloudwatch import alarms, function_logs
 from playground.server.ec2 import api, vpc
+from playground.server.ec2.api import install_ec2
 from playground.server.ec2.traffic_filter import TrafficFilter
 from playground.server.iam import denials, tags
 from playground.server.iam.call_log import CallLogMiddleware
+from playground.server.route53 import hosted_zones
 from playground.server.route53.resolver import Resolver
 from playground.server.route53.slow_dns import Propagation
+from playground.server.s3 import objects
 from playground.server.s3.large_responses import LargeResponseMiddleware
 
 MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
@@ -76,25 +80,25 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     journal = Journal(directory / "journal.jsonl")
     machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
     speedups.install_speedups()
-    hooks.install_engine(Engine(journal))
-    hooks.install_ec2(api.Ec2(machines, control_dir), control_dir)
+    install_engine(Engine(journal))
+    install_ec2(api.Ec2(machines, control_dir), control_dir)
     if traffic_filter:
         traffic_filter.install()
-    hooks.install_hosted_zones(propagation)
-    hooks.reject_functions_in_unsupported_zones(control_dir)
+    hosted_zones.install_hosted_zones(propagation)
+    workers.reject_functions_in_unsupported_zones(control_dir)
     quotas.install_quotas(control_dir)
-    hooks.install_public_ami_ssm_parameters(control_dir / "images.json")
-    hooks.patch_describe_stacks_for_ssm_parameters()
-    hooks.limit_availability_zones(control_dir / "zones")
-    hooks.install_function_log_streaming(directory / "logs" / "function.log")
-    hooks.install_function_networks_and_tokens(control_dir)
-    hooks.install_graceful_worker_shutdown()
-    hooks.accept_session_tokens()
-    hooks.prevent_log_group_recreation()
-    hooks.allow_cross_account_copy()
-    hooks.patch_lambda_error_types()
-    hooks.encrypt_objects_by_default()
-    hooks.enforce_kms_key_state()
+    ssm.install_public_ami_ssm_parameters(control_dir / "images.json")
+    parameters.patch_describe_stacks_for_ssm_parameters()
+    templates.limit_availability_zones(control_dir / "zones")
+    function_logs.install_function_log_streaming(directory / "logs" / "function.log")
+    workers.install_function_networks_and_tokens(control_dir)
+    workers.install_graceful_worker_shutdown()
+    workers.accept_session_tokens()
+    function_logs.prevent_log_group_recreation()
+    objects.allow_cross_account_copy()
+    workers.patch_lambda_error_types()
+    objects.encrypt_objects_by_default()
+    objects.enforce_kms_key_state()
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
     denials.install_injected_denials(control_dir)
@@ -200,7 +204,7 @@ def _start_name_server_and_route_lambda_dns(
         print(f"Cannot start the name server at {address}: {error}", file=sys.stderr)
     else:
         if in_vpc.install_dns_wrapper_script(directory, address):
-            hooks.route_function_dns_to_vpc(
+            workers.route_function_dns_to_vpc(
                 directory / "cloud/python", in_vpc.get_vpc_dns_command_prefix(directory)
             )
 

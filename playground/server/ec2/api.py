@@ -21,7 +21,7 @@ from playground.machines import images
 from playground.machines.machines import LaunchSpec, MachineManager
 from playground.server import internals, limits
 from playground.server.cloudformation.resource_handlers import Failed, Vanished
-from playground.server.ec2 import routing
+from playground.server.ec2 import nat, routing, vpc
 from playground.server.ec2.zone_failures import POLL_INTERVAL_SECONDS, Placement, ZoneFailures
 from playground.server.internals import Record
 
@@ -1070,3 +1070,25 @@ def _list(parameters: Parameters, name: str) -> list[str]:
     """Return the values of a numbered request parameter, such as InstanceId.1 and InstanceId.2."""
     values: list[str] = ec2._parse_member_list(parameters, name)
     return values
+
+
+def install_ec2(ec2: Ec2, control_dir: Path) -> None:
+    """Patch ministack with the playground's own EC2 resource handlers and EC2 API actions.
+
+    They cover instances, network interfaces, security groups, subnets, NAT gateways and VPC endpoints.
+    """
+    for resource_type, handler in ec2.build_resource_handlers().items():
+        internals.provisioners._RESOURCE_HANDLERS[resource_type] = handler
+        internals.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
+    internals.provisioners._RESOURCE_HANDLERS.update(nat.build_resource_handlers())
+    internals.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
+    for resource_type in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
+        internals.provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
+    internals.ec2._az_id_for_zone_name = vpc.get_zone_id
+    actions = internals.ec2._ACTION_MAP
+    original_actions = dict(actions)
+    actions.update(
+        ec2.actions(original_actions)
+        | vpc.build_api_actions(original_actions, control_dir)
+        | nat.build_endpoint_actions_and_patch_delete_vpc(original_actions)
+    )

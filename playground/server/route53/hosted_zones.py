@@ -306,3 +306,10 @@ def _zones(propagation: Propagation) -> Iterator[tuple[str, list[Record]]]:
 def _find_vpc(vpc_id: str) -> dict[str, Any]:
     """Return the record of a VPC in any account, or an empty dictionary if it does not exist."""
     return next((vpc for key, vpc in list(ec2._vpcs._data.items()) if key[-1] == vpc_id), {})
+
+
+def install_hosted_zones(propagation: Propagation) -> None:
+    """Add support for Route 53 private hosted zones to CloudFormation."""
+    patch_route53_api(propagation)
+    internals.provisioners._RESOURCE_HANDLERS.update(build_handlers(propagation))
+    internals.provisioners._REPLACING_PROPERTIES.update(REPLACING_PROPERTIES)
