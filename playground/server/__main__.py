@@ -44,7 +44,7 @@ from playground.server.cloudformation import eventual_consistency, parameters, t
 from playground.server.cloudformation.api import install_engine
 from playground.server.cloudformation.engine import Engine
 from playground.server.cloudwatch import alarms, function_logs
-from playground.server.ec2 import api, vpc
+from playground.server.ec2 import vpc
 from playground.server.ec2.api import install_ec2
 from playground.server.ec2.traffic_filter import TrafficFilter
 from playground.server.iam import denials, tags
@@ -81,7 +81,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
     speedups.install_speedups()
     install_engine(Engine(journal))
-    install_ec2(api.Ec2(machines, control_dir), control_dir)
+    install_ec2(machines, control_dir)
     if traffic_filter:
         traffic_filter.install()
     hosted_zones.install_hosted_zones(propagation)

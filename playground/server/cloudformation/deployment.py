@@ -30,7 +30,7 @@ from playground.server.cloudformation.resource_handlers import (
     Vanished,
 )
 from playground.server.cloudformation.stack import REVISION_KEYS, STACK_TYPE, Revision, Stack
-from playground.server.ec2.api import check_no_reserved_tags
+from playground.server.ec2.reserved_tags import check_no_reserved_tags
 from playground.server.internals import Record
 
 REPLACEMENT_REASON = "Requested update requires the creation of a new physical resource; hence creating one."

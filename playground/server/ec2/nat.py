@@ -8,11 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from playground.server import internals
+from playground.server.ec2.protocol import Parameters, Response
 from playground.server.internals import Record
 
 ec2 = internals.ec2
-Parameters = dict[str, list[str]]
-Response = tuple[int, dict[str, str], bytes]
 
 ENDPOINT_FIELD_BY_FILTER = {
     "vpc-endpoint-id": "VpcEndpointId",

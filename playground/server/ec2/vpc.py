@@ -11,10 +11,9 @@ from pathlib import Path
 
 from playground.host.json_files import write_atomically
 from playground.server import internals, limits
+from playground.server.ec2.protocol import Parameters, Response
 
 ec2 = internals.ec2
-Parameters = dict[str, list[str]]
-Response = tuple[int, dict[str, str], bytes]
 
 ZONE_LETTERS_BY_ID = "cab"
 """The last letters of the zone names, in the order of the zone IDs. On AWS, this order differs between accounts."""

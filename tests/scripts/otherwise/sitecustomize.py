@@ -5,8 +5,8 @@ import runpy
 import sys
 
 if "playground.server" in sys.orig_argv:
-    from playground.server.ec2 import api
+    from playground.server.ec2 import instances
 
-    api._apply_block_device_mappings = lambda *_: None
+    instances._apply_block_device_mappings = lambda *_: None
 else:  # In a Lambda function, this file shadows the playground's sitecustomize.py, so run that one.
     runpy.run_path(os.environ["PYTHONPATH"].split(os.pathsep)[-1] + "/sitecustomize.py")
