@@ -113,11 +113,12 @@ def _describe_threat_to_other_members(
     """Yield what it costs the cluster's other members if the stack's voters are terminated without their removal."""
     if not assessment.report.members:
         state = unsaved_data.read_own_state(account, stack)
-        is_shared = stack.parameters.existing_endpoints or unsaved_data.had_foreign_voters(
-            account, stack, state
+        may_be_shared = (
+            stack.parameters.existing_endpoints
+            or unsaved_data.had_foreign_voters(account, stack, state) is not False
         )
         has_left = not state.members if state else stack.status == StackStatus.ROLLBACK_COMPLETE
-        if is_shared and not has_left:
+        if may_be_shared and not has_left:
             yield (
                 "Warning: it is unknown whether the stack's members still vote in a cluster with other members. Unless"
                 " they have been removed with etcdctl member remove, that cluster may lose its quorum."

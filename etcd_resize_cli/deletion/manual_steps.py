@@ -44,6 +44,16 @@ _RULES_FOR_STEPS = (
 
 _Step: TypeAlias = tuple[str, list[str]]
 """The text of a step, and its commands."""
+_REMOVE_OWN_MEMBERS = (
+    "If you need them, run etcdctl member remove for each member of this stack before that step."
+)
+_ADVICE_BY_FOREIGN_VOTERS = {
+    False: " If you do not need the data, take only the last step.",
+    True: f" Other members have joined this cluster, and may lose their quorum with the last step."
+    f" {_REMOVE_OWN_MEMBERS}",
+    None: " If you do not need the data, skip to the last step. It is unknown whether other members have joined this"
+    f" cluster. They may lose their quorum with the last step. {_REMOVE_OWN_MEMBERS}",
+}
 
 
 def describe_how_to_save_data(
@@ -70,13 +80,8 @@ def describe_how_to_save_data(
         deletion = f"Delete the stack.{cost} All writes that no snapshot has are lost:", [force_command]
         if not removal:
             introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"
-            if not stack.parameters.existing_endpoints and had_foreign_voters(account, stack, state):
-                introduction += (
-                    " Other members have joined this cluster, and may lose their quorum with the last step. If you need"
-                    " them, run etcdctl member remove for each member of this stack before that step."
-                )
-            else:
-                introduction += " If you do not need the data, take only the last step."
+            is_shared = not stack.parameters.existing_endpoints and had_foreign_voters(account, stack, state)
+            introduction += _ADVICE_BY_FOREIGN_VOTERS[is_shared]
             return _format_steps(introduction, [*preparation, *saving, deletion])
         introduction = f"To leave the cluster by hand, follow these steps {_RULES_FOR_STEPS}"
         if optional := " and ".join(

@@ -38,10 +38,11 @@ def read_divergences(account: Account, stack: Stack) -> tuple[Divergence, ...] |
     return history.get_divergences(state.cluster_id) if state and history else None
 
 
-def had_foreign_voters(account: Account, stack: Stack, state: State | None) -> bool:
-    """Return whether the last health check is known to have found more voters than the stack has members."""
-    history = _read_health_history(account, stack) if state else None
-    return bool(state and history and len(history.members) > len(state.members))
+def had_foreign_voters(account: Account, stack: Stack, state: State | None) -> bool | None:
+    """Return whether the last health check has found more voters than the stack has members, or None if unknown."""
+    if state and (history := _read_health_history(account, stack)):
+        return len(history.members) > len(state.members)
+    return None if stack.was_created else False
 
 
 def _read_health_history(account: Account, stack: Stack) -> HealthHistory | None:

@@ -183,6 +183,13 @@ def test_members_that_have_joined_our_cluster_are_not_forgotten_after_a_failed_d
     assert ("may lose its quorum" in account.read_prompt(FORCE)) == ("foreign" in voters)
 
 
+@pytest.mark.parametrize("record", ["history", "state"])
+def test_unreadable_record_does_not_prove_that_no_other_member_has_joined(record: str) -> None:
+    account = replace(DeletableAccount("DELETE_FAILED", report=None), **{record: None})
+    assert "may lose their quorum" in read_refusal(account)
+    assert "may lose its quorum" in account.read_prompt(FORCE)
+
+
 @pytest.mark.parametrize("status", ["ROLLBACK_FAILED", "ROLLBACK_COMPLETE"])
 def test_failed_join_warns_unless_its_rollback_has_removed_the_members(status: str) -> None:
     account = DeletableAccount(status, {"ExistingEndpoints": "http://10.9.0.1:2379"}, state=None, report=None)

@@ -15,7 +15,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, format_tags
-from etcd_resize.errors import Missing
+from etcd_resize.errors import Missing, Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model import snapshot_names
@@ -138,7 +138,8 @@ class DeletableAccount:
     release: str = "0.12.0"
     own_functions: tuple[str, ...] = ("Provider", "NetworkProvider")
     """The functions that the template defines."""
-    history: HealthHistory = field(default_factory=HealthHistory)
+    history: HealthHistory | None = field(default_factory=HealthHistory)
+    """The health history, or None if it cannot be read."""
     now: float = 1_800_000_000.0
 
     @classmethod
@@ -191,6 +192,11 @@ class DeletableAccount:
                 raise Missing("state.json")
             return self.state
 
+        def read_health_history(_prefix: str) -> HealthHistory:
+            if self.history is None:
+                raise Refused("cannot read history.json", "try again")
+            return self.history
+
         def fetch_health_report(*_: object) -> object:
             if self.report is None:
                 raise CommandError("there is no function", "stack")
@@ -219,7 +225,7 @@ class DeletableAccount:
             patch.setattr(procedure, "StackWatcher", lambda *_, **__: watcher)
             patch.setattr(member_stacks, "StackWatcher", lambda *_: nested_watcher)
             patch.setattr(member_stacks, "get_stack", lambda *_: None)
-            store = SimpleNamespace(read_health_history=lambda _: self.history)
+            store = SimpleNamespace(read_health_history=read_health_history)
             patch.setattr(unsaved_data, "open_state_store", lambda *_: store)
             patch.setattr(replacement, "read_state", read_state)
             patch.setattr(resource_inventory, "take_inventory", lambda *_: inventory)
