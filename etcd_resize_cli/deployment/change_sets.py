@@ -45,6 +45,7 @@ from etcd_resize_cli.deployment.failure_report import (
 )
 from etcd_resize_cli.deployment.release_change import find_release_change
 from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
+from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.global_options import GlobalOptions
@@ -386,11 +387,10 @@ class StackChanger:
         """
         if self.termination_protection in {None, "on" if stack.has_termination_protection else "off"}:
             return ""
-        prefix = "--" if self.termination_protection == "on" else "--no-"
+        action = build_protection_action(self.name, enabled=self.termination_protection == "on")
         return (
             f"The termination protection has not been turned {self.termination_protection}. To do that, run:\n"
-            f"  aws cloudformation update-termination-protection {prefix}enable-termination-protection"
-            f" --stack-name {self.name}"
+            f"  {format_actions([action])}"
         )
 
     def _set_termination_protection(self, stack: Stack) -> None:

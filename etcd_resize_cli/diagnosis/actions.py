@@ -70,17 +70,10 @@ REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment"
 COMPACT = Subcommand(("defragment", "--compact"))
 
 
-def build_unprotect_action(stack: str) -> AwsCommand:
-    """Return the action that turns off a stack's termination protection. Unlike a deployment, it needs no update."""
-    return AwsCommand(
-        (
-            "cloudformation",
-            "update-termination-protection",
-            "--no-enable-termination-protection",
-            "--stack-name",
-            stack,
-        )
-    )
+def build_protection_action(stack: str, *, enabled: bool) -> AwsCommand:
+    """Return the action that sets a stack's termination protection. Unlike a deployment, it needs no update."""
+    option = "--enable-termination-protection" if enabled else "--no-enable-termination-protection"
+    return AwsCommand(("cloudformation", "update-termination-protection", option, "--stack-name", stack))
 
 
 def format_actions(actions: Iterable[Action], options: str = "") -> str:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.cloud.ways_out import FAILED_IMPORT, describe_disabled_rollback
-from etcd_resize_cli.diagnosis.actions import REPAIR, AwsCommand, Subcommand, build_unprotect_action
+from etcd_resize_cli.diagnosis.actions import REPAIR, AwsCommand, Subcommand, build_protection_action
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -67,12 +67,21 @@ def check_stack_status(situation: Situation) -> Iterator[Finding]:
 
 
 def _lift_termination_protection(finding: Finding, situation: Situation) -> Finding:
-    """Return the finding with a first action that permits the deletion. A new stack gets the protection again."""
+    """Return the finding with a first action that permits the deletion. A new stack gets the protection again.
+
+    A nested stack gets no action, because the protection belongs to its root stack, and guards other resources, too.
+    """
+    if situation.root_name != situation.name:
+        remedy = (
+            f"it is nested in {situation.root_name}, whose termination protection prevents its deletion, and also"
+            " guards that stack's other resources. etcd-resize delete says how to lift the protection and to restore it"
+        )
+        return replace(finding, remedy=remedy, actions=())
     actions = finding.actions
     if situation.status.way_out == WayOut.RECREATE:
         actions = (Subcommand(("deploy", "--termination-protection", "on")),)
     return replace(
         finding,
         remedy=f"turn off the termination protection of the stack. Then {finding.remedy}",
-        actions=(build_unprotect_action(situation.root_name), *actions),
+        actions=(build_protection_action(situation.root_name, enabled=False), *actions),
     )

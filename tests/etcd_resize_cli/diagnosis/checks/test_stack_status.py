@@ -12,6 +12,7 @@ from etcd_resize.model.report import HealthReport
 from etcd_resize.model.stack_status import STATUS_RULES, StackStatus
 from etcd_resize_cli.cloud.stacks import Stack, require_updatable
 from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -75,6 +76,26 @@ def test_rollback_precedes_a_deployment_even_without_a_health_report(fault: dict
 def test_protected_stack_is_created_again_with_its_protection(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_status("ROLLBACK_COMPLETE", EnableTerminationProtection=True) == 1
     assert f"Next: {UNPROTECT} && etcd-resize deploy --termination-protection on\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("status", ["ROLLBACK_COMPLETE", "DELETE_FAILED"])
+def test_next_step_of_a_nested_stack_leaves_its_root_stack_protected(
+    status: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run_status(status, EnableTerminationProtection=True, RootId="arn:stack/platform/1")
+    printed = capsys.readouterr().out
+    assert "nested in platform" in printed
+    assert "update-termination-protection" not in printed
+
+
+def test_refused_deletion_of_a_nested_stack_restores_the_protection_of_its_root_stack() -> None:
+    stack = Stack("etcd", "arn", "DELETE_FAILED", {}, {}, has_termination_protection=True, root_id="a/root/1")
+    with pytest.raises(CommandError) as refusal:
+        require_no_termination_protection(stack, "--region eu-west-1")
+    assert [line.split()[3:] for line in str(refusal.value).splitlines() if line.startswith("  aws")] == [
+        [option, "--stack-name", "root", "--region", "eu-west-1"]
+        for option in ("--no-enable-termination-protection", "--enable-termination-protection")
+    ]
 
 
 def test_deploy_names_the_command_that_lets_it_delete_a_protected_stack() -> None:
