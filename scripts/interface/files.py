@@ -47,10 +47,13 @@ def read_archive_files(archive: Path) -> dict[str, str]:
 
 
 def read_checkout_files() -> dict[str, str]:
-    """Return the text of each file in the checkout's top-level folder and in ``INTERFACE_FOLDERS``, by path."""
+    """Return the text of each file in the checkout's top-level folder and in ``INTERFACE_FOLDERS``, by path.
+
+    Other programs leave binary files there, such as ``.coverage`` or ``.DS_Store``, so these must not raise an error.
+    """
     paths = [*ROOT.glob("*"), *(path for folder in INTERFACE_FOLDERS for path in (ROOT / folder).rglob("*"))]
     return {
-        path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8")
+        path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8", errors="replace")
         for path in paths
         if path.is_file() and "__pycache__" not in path.parts
     }

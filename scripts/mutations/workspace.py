@@ -45,6 +45,8 @@ class Workspace:
         self._coverage = CoverageData(str(folder / ".coverage"))
         self._seconds: dict[str, float] = {}
         """The duration of each test that passes without a mutation."""
+        self._confirmed: set[str] = set()
+        """The tests that have killed a mutant, and have then passed on their own without it."""
         command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         for name in subprocess.check_output(command, cwd=checkout, text=True).split("\0"):
             if (checkout / name).is_file():
@@ -72,19 +74,46 @@ class Workspace:
             return Outcome.UNCOVERED, "no test reaches this line"
         start_times = accumulate((self._seconds[test] for test in tests), initial=0.0)
         chosen = [test for test, start in zip(tests, start_times, strict=False) if start <= budget_seconds]
+        try:
+            failure = self._find_first_failure(mutant, chosen)
+        except subprocess.TimeoutExpired:
+            return Outcome.TIMEOUT, "the tests do not end"
+        if not failure:
+            return Outcome.SURVIVED, f"ran {len(chosen)} of the {len(tests)} tests that reach this line"
+        if self._confirm_or_ignore_test(failure):
+            return Outcome.KILLED, failure
+        return self.test_mutant(mutant, budget_seconds)
+
+    def _find_first_failure(self, mutant: Mutant, tests: Sequence[str]) -> str:
+        """Return the first test or test module that fails with the mutant, or an empty string."""
         self._write_module(mutant.module, mutant.build_source())
         try:
-            for batch in filter(None, (chosen[:FIRST_BATCH_SIZE], chosen[FIRST_BATCH_SIZE:])):
+            for batch in filter(None, (tests[:FIRST_BATCH_SIZE], tests[FIRST_BATCH_SIZE:])):
                 timeout = STARTUP_TIMEOUT_SECONDS + TIMEOUT_FACTOR * sum(
                     self._seconds[test] for test in batch
                 )
                 if failed := self._run_pytest(["--exitfirst", *batch], timeout)["failed"]:
-                    return Outcome.KILLED, failed[0]
-        except subprocess.TimeoutExpired:
-            return Outcome.TIMEOUT, "the tests do not end"
+                    return str(failed[0])
         finally:
             self._write_module(mutant.module, mutant.original)
-        return Outcome.SURVIVED, f"ran {len(chosen)} of the {len(tests)} tests that reach this line"
+        return ""
+
+    def _confirm_or_ignore_test(self, name: str) -> bool:
+        """Return whether a test or a test module still passes without a mutation. If not, never use it again.
+
+        The first run does not prove that, because a test can depend on the tests before it, or on files that have
+        appeared since. Such a test would seem to kill every mutant.
+        """
+        if name in self._confirmed or not self._run_pytest(["-m", QUICK_TESTS, name])["failed"]:
+            self._confirmed.add(name)
+            return True
+        print(f"mutations: ignoring {name}, which fails without a mutation", flush=True)
+        self._seconds = {
+            test: seconds
+            for test, seconds in self._seconds.items()
+            if name not in {test, test.partition("::")[0]}
+        }
+        return False
 
     def _rank_covering_tests(self, mutant: Mutant) -> list[str]:
         """Return the tests that reach the mutant, with the likeliest to notice it first.

@@ -171,3 +171,12 @@ def test_release_0_10_is_listed_after_release_0_9(monkeypatch: pytest.MonkeyPatc
         (folder / f"{number}{files.ARCHIVE_SUFFIX}").touch()
     monkeypatch.setattr(files, "ROOT", tmp_path)
     assert [*map(files.get_archive_version, files.list_release_archives())] == numbers
+
+
+def test_binary_file_of_another_program_does_not_break_the_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / ".coverage").write_bytes(b"SQLite format 3\x00\xf1")
+    (tmp_path / "README.md").write_text("3 → 5", encoding="utf-8")
+    monkeypatch.setattr(files, "ROOT", tmp_path)
+    assert files.read_checkout_files()["README.md"] == "3 → 5"

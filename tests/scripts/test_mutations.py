@@ -29,6 +29,15 @@ def test_quorum():
 def test_that_always_fails():
     assert not may_stop(True, True)
 """
+PASSES_ONLY_ONCE = """\
+from pathlib import Path
+from etcd_resize.guards import may_stop
+
+Path("has-run").mkdir()
+
+def test_without_an_assertion():
+    may_stop(True, False)
+"""
 
 
 @pytest.fixture
@@ -58,6 +67,13 @@ def test_untested_guards_are_reported_without_touching_the_checkout(project: Pat
     assert "+    return has_quorum and True" in result.stdout
     assert "ignoring test_guards.py::test_that_always_fails" in result.stdout
     assert module.stat().st_mtime_ns == written_at
+
+
+def test_mutant_is_not_killed_by_a_test_that_also_fails_without_it(project: Path) -> None:
+    (project / "test_first_run.py").write_text(PASSES_ONLY_ONCE)
+    result = run_tool(project, "guards.py", "--tests", "test_guards.py", "test_first_run.py")
+    assert "1 killed, 0 timeout, 1 survived, 1 uncovered" in result.stdout, result.stderr
+    assert "ignoring test_first_run.py," in result.stdout
 
 
 @pytest.mark.parametrize(
