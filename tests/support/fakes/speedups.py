@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import marshal
 from collections.abc import Callable, Iterator
@@ -9,14 +10,18 @@ from concurrent.futures import Executor, Future
 from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from functools import cache, lru_cache, partial
+from types import SimpleNamespace
 from typing import Any, get_origin
 from unittest.mock import patch
 
+from etcd_resize.cloudformation import request
 from etcd_resize.instance import userdata
 from etcd_resize.model import serialization
 
 _cached_render = lru_cache(1000)(userdata.render)
-_cached_encode = lru_cache(1000)(userdata.encode)
+_cached_gzip = SimpleNamespace(compress=lru_cache(1000)(gzip.compress))
+_parse_properties = request.parse_properties
+_parsed_properties: dict[bytes, request.Properties] = {}
 _cached_parse_json_object = lru_cache(256)(serialization.parse_json_object)
 _build_decoder = serialization._build_decoder
 # The product's own cache must not keep the caching decoders after the patches have ended.
@@ -49,6 +54,19 @@ def _decode_once(decode: Callable[[Any], Any], results: dict[bytes, Any], data: 
     return result
 
 
+def _parse_properties_once(resource_type: str, raw: Any) -> request.Properties:
+    """Parse the properties of a resource, and reuse the frozen result for the same properties."""
+    try:
+        key = marshal.dumps((resource_type, raw), 2)
+    except ValueError:
+        return _parse_properties(resource_type, raw)
+    if key not in _parsed_properties:
+        if len(_parsed_properties) >= MAX_CACHED_VALUES:
+            _parsed_properties.clear()
+        _parsed_properties[key] = _parse_properties(resource_type, raw)
+    return _parsed_properties[key]
+
+
 def _dump_json_without_indentation(record: object) -> bytes:
     return json.dumps(record, sort_keys=True).encode()
 
@@ -73,13 +91,14 @@ def speed_up_fake_stacks() -> Iterator[None]:
     The UserData of an instance depends only on its settings, so it is rendered and compressed once for all tests.
     Fakes respond immediately, so they need no threads.
 
-    The functions read the same records again and again, so each is deserialized once. The stores write their JSON
-    without indentation, for which Python would use its slow encoder.
+    The functions read the same records and properties again and again, so each is parsed once. The stores write their
+    JSON without indentation, for which Python would use its slow encoder.
     """
     with (
         patch("etcd_resize.engine.control_loop.POLL_INTERVAL_SECONDS", 2.0),
         patch("etcd_resize.instance.userdata.render", _cached_render),
-        patch("etcd_resize.instance.userdata.encode", _cached_encode),
+        patch("etcd_resize.instance.userdata.gzip", _cached_gzip),
+        patch("etcd_resize.cloudformation.request.parse_properties", _parse_properties_once),
         patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),
         patch.multiple(
             serialization, _build_decoder=_build_caching_decoder, _build_field_decoders=_build_field_decoders
