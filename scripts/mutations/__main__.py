@@ -101,7 +101,8 @@ def main() -> None:
         print(f"mutations: {len(mutants)} mutants. First, the tests run once without a mutation.", flush=True)
         for test in workspace.measure_baseline(modules, options.tests):
             print(f"mutations: ignoring {test}, which fails without a mutation")
-        counts = run_mutants(workspace, mutants[: options.sample], options.minutes, options.budget)
+        with workspace.start_runner(options.tests):
+            counts = run_mutants(workspace, mutants[: options.sample], options.minutes, options.budget)
     summary = ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome)
     print(f"mutations: tested {counts.total()} of {len(mutants)} with the seed {options.seed}: {summary}")
 

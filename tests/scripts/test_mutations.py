@@ -33,10 +33,23 @@ PASSES_ONLY_ONCE = """\
 from pathlib import Path
 from etcd_resize.guards import may_stop
 
-Path("has-run").mkdir()
-
 def test_without_an_assertion():
     may_stop(True, False)
+    Path("has-run").mkdir()
+"""
+LOOP = """\
+class Queue(list):
+    @property
+    def is_drained(self):
+        while self:
+            self.pop()
+        return True
+"""
+LOOP_TEST = """\
+from etcd_resize.loop import Queue
+
+def test_drain():
+    assert Queue([1]).is_drained
 """
 
 
@@ -73,7 +86,14 @@ def test_mutant_is_not_killed_by_a_test_that_also_fails_without_it(project: Path
     (project / "test_first_run.py").write_text(PASSES_ONLY_ONCE)
     result = run_tool(project, "guards.py", "--tests", "test_guards.py", "test_first_run.py")
     assert "1 killed, 0 timeout, 1 survived, 1 uncovered" in result.stdout, result.stderr
-    assert "ignoring test_first_run.py," in result.stdout
+    assert "ignoring test_first_run.py::test_without_an_assertion" in result.stdout
+
+
+def test_mutants_reach_methods_and_may_loop_forever(project: Path) -> None:
+    (project / "functions/etcd_resize/loop.py").write_text(LOOP)
+    (project / "test_loop.py").write_text(LOOP_TEST)
+    result = run_tool(project, "loop.py", "--tests", "test_loop.py")
+    assert "1 killed, 1 timeout, 0 survived, 0 uncovered" in result.stdout, result.stderr
 
 
 @pytest.mark.parametrize(
