@@ -6,15 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, Health, Member
-from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.planning.disruptions import Disruption, Effect
-from etcd_resize.planning.health.assessment import AssessedMember, Assessment, assess_view
 from etcd_resize.planning.safety import Risk, choose_successor, judge_promotion, judge_removal, judge_stop
 from etcd_resize_cli.cloud.report_parser import parse_report
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.support.fakes.health_reports import build_health_report, build_problems
+from tests.support.fakes.views import assess_voters, select_members
 
 
 def create_cluster(size: int, leader: int, *cuts: tuple[int, int], **settings: str) -> MonitoredStack:
@@ -63,37 +61,6 @@ def test_disconnect_does_not_restart_the_only_link_between_two_members() -> None
 
 
 # --- The rule itself ---
-
-HEALTH_BY_CONDITION = {
-    "serving": Health(serving=True, reachable=True, leader=1),
-    "serving-without-leader": Health(serving=True, reachable=True),
-    "slow": Health(serving=False, reachable=True, leader=1),
-    "leaderless": Health(serving=False, reachable=True),
-    "unseen": Health(serving=False),
-    "down": Health(serving=False, problem=SPLIT_PROBLEM),
-}
-
-
-def assess_voters(conditions: str, cuts: str | None = None, learners: str = "") -> Assessment:
-    """Assess a cluster that has one voter for each word in ``conditions``. The first voter is the leader.
-
-    ``cuts`` lists the broken links, such as ``2-3``. Without it, the links are unknown.
-    """
-    ids = tuple(str(number) for number, _ in enumerate(conditions.split(), 1))
-    members = tuple(
-        Member(
-            number, f"etcd-{number}", (), is_learner=number > len(ids), health=HEALTH_BY_CONDITION[condition]
-        )
-        for number, condition in enumerate(f"{conditions} {learners}".split(), 1)
-    )
-    links = (
-        None if cuts is None else PeerLinks(ids, ids, broken=tuple((cut[0], cut[2]) for cut in cuts.split()))
-    )
-    return assess_view(ClusterView(7, members, has_quorum="serving" in conditions, links=links))
-
-
-def select_members(assessment: Assessment, numbers: str) -> list[AssessedMember]:
-    return [assessment.members[int(number) - 1] for number in numbers.split()]
 
 
 @pytest.mark.parametrize(

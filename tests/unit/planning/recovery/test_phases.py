@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,7 +15,7 @@ from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.instance.agent import REVISION_BUMP
 from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
-from etcd_resize.model.plan import Refuse
+from etcd_resize.model.plan import Refuse, Step
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
     IDLE,
@@ -26,6 +27,7 @@ from etcd_resize.model.records import (
     ManagedMember,
     State,
 )
+from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import RestoreSnapshot
@@ -33,6 +35,8 @@ from etcd_resize.planning.recovery import fencing, phases, sources
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import indicates_damaged_data
+from etcd_resize.planning.recovery.staging import StagingProgress
+from tests.support.fakes.views import build_view
 
 OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
 MEMBERS = tuple(
@@ -41,6 +45,7 @@ MEMBERS = tuple(
 )
 RUNNING = InstanceStatus(READY, joined=True, upload=UploadResult())
 AT_REST = replace(RUNNING, stopped=True, revision=100)
+STEADY = replace(RUNNING, etcd_uptime_seconds=sources.STEADY_UPTIME_SECONDS)
 DATA = PreparedData(snapshot=RestoreSnapshot("s3://bucket/a.db", "0" * 64, 1000, revision=50))
 REPAIR = RecoveryRequest("etcd/stacks/etcd", "run", min_revision=0)
 
@@ -76,7 +81,9 @@ def build_states_of_a_restore() -> dict[str, State]:
     }
 
 
-STATES = build_states_of_a_restore()
+@pytest.fixture
+def states() -> dict[str, State]:
+    return build_states_of_a_restore()
 
 
 @pytest.mark.parametrize(
@@ -108,8 +115,10 @@ STATES = build_states_of_a_restore()
         ),
     ],
 )
-def test_first_step_of_a_repair(phase: str, observation: Observation, expected: type) -> None:
-    assert type(phases.decide_next_step(STATES[phase], observation, REPAIR, RecoveryProgress())) is expected
+def test_first_step_of_a_repair(
+    states: dict[str, State], phase: str, observation: Observation, expected: type
+) -> None:
+    assert type(phases.decide_next_step(states[phase], observation, REPAIR, RecoveryProgress())) is expected
 
 
 @pytest.mark.parametrize(
@@ -124,44 +133,47 @@ def test_first_step_of_a_repair(phase: str, observation: Observation, expected: 
     ],
 )
 def test_only_the_bootstrap_member_can_prove_that_an_undo_is_safe(
-    observation: Observation, *, can_undo: bool
+    states: dict[str, State], observation: Observation, *, can_undo: bool
 ) -> None:
     """The verdict must last, because a member that has started looks the same once it has been stopped again."""
-    assert phases.can_undo(STATES[BOOTSTRAPPING], observation.survivors) == can_undo
-    stopped_again = phases.enter_stopped(phases.enter_stopping(STATES[BOOTSTRAPPING], observation, "run"))
+    assert phases.can_undo(states[BOOTSTRAPPING], observation.survivors) == can_undo
+    stopped_again = phases.enter_stopped(phases.enter_stopping(states[BOOTSTRAPPING], observation, "run"))
     assert phases.can_undo(stopped_again, ALL_STOPPED.survivors) == can_undo
 
 
-def test_undo_restores_the_state_from_before_the_recovery() -> None:
-    assert phases.restore_checkpoint(STATES[RESUMING]) == STATES[IDLE]
-    assert STATES[RESUMING].cluster_id == OLD_CLUSTER_ID
-    assert not phases.can_undo(STATES[JOINING], ALL_STOPPED.survivors)
+def test_undo_restores_the_state_from_before_the_recovery(states: dict[str, State]) -> None:
+    assert phases.restore_checkpoint(states[RESUMING]) == states[IDLE]
+    assert states[RESUMING].cluster_id == OLD_CLUSTER_ID
+    assert not phases.can_undo(states[JOINING], ALL_STOPPED.survivors)
 
 
-def test_interrupted_undo_remembers_that_a_working_cluster_was_stopped() -> None:
+def test_interrupted_undo_remembers_that_a_working_cluster_was_stopped(states: dict[str, State]) -> None:
     """The next restore requires a last snapshot only if it knows that."""
-    assert STATES[RESUMING].recovery.paused_instances == ("i-1", "i-2", "i-3")
+    assert states[RESUMING].recovery.paused_instances == ("i-1", "i-2", "i-3")
 
 
-def test_repair_does_not_stop_a_majority_that_has_come_back_since_the_preview() -> None:
-    steady = replace(RUNNING, etcd_uptime_seconds=sources.STEADY_UPTIME_SECONDS)
+def test_repair_does_not_stop_a_majority_that_has_come_back_since_the_preview(
+    states: dict[str, State],
+) -> None:
     step = phases.decide_next_step(
-        STATES[IDLE], observe(steady, steady, InstanceStatus()), REPAIR, RecoveryProgress()
+        states[IDLE], observe(STEADY, STEADY, InstanceStatus()), REPAIR, RecoveryProgress()
     )
     assert isinstance(step, Refuse)
     assert "etcd-1, etcd-2 are running and have their data" in step.reason
 
 
-def test_repeated_restore_keeps_the_cluster_that_it_has_already_started() -> None:
+def test_repeated_restore_keeps_the_cluster_that_it_has_already_started(states: dict[str, State]) -> None:
     """Clients may have written to that cluster since."""
     observation = observe(RUNNING, AT_REST, AT_REST, cluster_id=NEW_CLUSTER_ID)
     request = replace(REPAIR, snapshot="s3://bucket/a.db")
-    step = phases.decide_next_step(STATES[JOINING], observation, request, RecoveryProgress(DATA.snapshot))
+    step = phases.decide_next_step(states[JOINING], observation, request, RecoveryProgress(DATA.snapshot))
     assert step == phases.AdoptRunningCluster(NEW_CLUSTER_ID)
 
 
-def test_interrupted_repair_is_undone_if_the_old_cluster_has_regained_its_quorum() -> None:
-    state = phases.enter_stopping(STATES[IDLE], observe(RUNNING, InstanceStatus(), InstanceStatus()), "run")
+def test_interrupted_repair_is_undone_if_the_old_cluster_has_regained_its_quorum(
+    states: dict[str, State],
+) -> None:
+    state = phases.enter_stopping(states[IDLE], observe(RUNNING, InstanceStatus(), InstanceStatus()), "run")
     assert phases.should_resume_old_cluster(
         state, observe(AT_REST, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID)
     )
@@ -170,43 +182,47 @@ def test_interrupted_repair_is_undone_if_the_old_cluster_has_regained_its_quorum
     )
 
 
-def test_recovery_that_begins_again_past_the_point_of_no_return_cannot_resume_any_member() -> None:
+def test_recovery_that_begins_again_past_the_point_of_no_return_cannot_resume_any_member(
+    states: dict[str, State],
+) -> None:
     state = phases.enter_stopping(
-        STATES[JOINING], observe(RUNNING, AT_REST, AT_REST, cluster_id=NEW_CLUSTER_ID), "run"
+        states[JOINING], observe(RUNNING, AT_REST, AT_REST, cluster_id=NEW_CLUSTER_ID), "run"
     )
     assert state.recovery.paused_instances == ()
     with pytest.raises(AssertionError, match="point of no return"):
         phases.enter_resuming(state)
 
 
-def test_instance_that_may_be_in_the_new_cluster_is_not_left_running() -> None:
+def test_instance_that_may_be_in_the_new_cluster_is_not_left_running(states: dict[str, State]) -> None:
     request = replace(REPAIR, unstopped_instances=("i-1",))
-    assert fencing.find_instances_to_leave_running(STATES[STOPPING], request, ()) == {"i-1"}
-    begun_again = phases.enter_stopping(STATES[JOINING], observe(InstanceStatus(), AT_REST, AT_REST), "run")
+    assert fencing.find_instances_to_leave_running(states[STOPPING], request, ()) == {"i-1"}
+    begun_again = phases.enter_stopping(states[JOINING], observe(InstanceStatus(), AT_REST, AT_REST), "run")
     assert fencing.find_instances_to_leave_running(begun_again, request, ()) == set()
 
 
-def test_restore_discards_the_old_data_only_once_its_cluster_has_answered() -> None:
+def test_restore_discards_the_old_data_only_once_its_cluster_has_answered(states: dict[str, State]) -> None:
     survivors = ALL_STOPPED.survivors
-    assert [*sources.find_members_with_data(STATES[BOOTSTRAPPING], survivors)] == [
+    assert [*sources.find_members_with_data(states[BOOTSTRAPPING], survivors)] == [
         "etcd-1",
         "etcd-2",
         "etcd-3",
     ]
-    assert sources.get_last_effective_recovery(STATES[BOOTSTRAPPING]) == STATES[IDLE].recovery
-    assert [*sources.find_members_with_data(STATES[JOINING], survivors)] == ["etcd-1"]
+    assert sources.get_last_effective_recovery(states[BOOTSTRAPPING]) == states[IDLE].recovery
+    assert [*sources.find_members_with_data(states[JOINING], survivors)] == ["etcd-1"]
 
 
-def test_second_recovery_starts_above_the_first_although_no_member_has_its_revisions() -> None:
-    first = STATES[JOINING]
+def test_second_recovery_starts_above_the_first_although_no_member_has_its_revisions(
+    states: dict[str, State],
+) -> None:
+    first = states[JOINING]
     second = phases.enter_replacing(first, ALL_STOPPED.survivors, DATA, 2.0)
     assert second.recovery.revision == first.recovery.revision + REVISION_BUMP
 
 
-def test_member_that_starts_from_its_own_data_reaches_the_recorded_revision() -> None:
+def test_member_that_starts_from_its_own_data_reaches_the_recorded_revision(states: dict[str, State]) -> None:
     owner = MEMBERS[0].desired
     state = phases.enter_bootstrapping(
-        STATES[STOPPED], ALL_STOPPED.survivors, PreparedData(owner=owner), owner, 1.0
+        states[STOPPED], ALL_STOPPED.survivors, PreparedData(owner=owner), owner, 1.0
     )
     assert AT_REST.revision + state.recovery.revision_bump == state.recovery.revision
 
@@ -217,11 +233,13 @@ def test_unreadable_database_does_not_count_as_damaged_on_a_failing_disk(*, is_r
     assert sources.describe_unreadable_database("etcd-1", status).is_damaged is not is_read_only
 
 
-def test_replacing_ends_when_the_new_instances_have_a_cluster() -> None:
-    assert STATES[REPLACING].with_cluster_id(NEW_CLUSTER_ID).recovery.phase == IDLE
+def test_replacing_ends_when_the_new_instances_have_a_cluster(states: dict[str, State]) -> None:
+    assert states[REPLACING].with_cluster_id(NEW_CLUSTER_ID).recovery.phase == IDLE
 
 
-def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_writes(tmp_path: Path) -> None:
+def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_writes(
+    states: dict[str, State], tmp_path: Path
+) -> None:
     archive = Path(__file__).parents[3] / "releases/0.6.0.tar.gz"
     subprocess.run(["tar", "-xf", archive, "-C", tmp_path, "functions"], check=True)
     program = (
@@ -230,7 +248,7 @@ def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_wr
     )
     result = subprocess.run(
         [sys.executable, "-S", "-c", program],
-        input=json.dumps(to_dict(STATES)),
+        input=json.dumps(to_dict(states)),
         cwd=tmp_path / "functions",
         capture_output=True,
         text=True,
@@ -284,3 +302,183 @@ def test_restore_starts_on_the_newest_agent_and_falls_back_to_an_older_one() -> 
         step = phases.decide_next_step(state, observation, REPAIR, progress)
         assert step == phases.ChooseBootstrapMember(managed.desired)
         progress = replace(progress, failed_members=(*progress.failed_members, managed.desired))
+
+
+# --- The order of the steps ---
+
+WORKING = observe(RUNNING, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID)
+RESTORE = RecoveryProgress(requested_snapshot=DATA.snapshot, staging=StagingProgress(is_finished=True))
+SNAPSHOT_OF_A_REPAIR = replace(DATA, source=RecoverySource(uri="s3://bucket/a.db"))
+
+
+@pytest.mark.parametrize(
+    ("phase", "observation", "needs_final_snapshot"),
+    [
+        pytest.param(IDLE, WORKING, True, id="a working cluster"),
+        pytest.param(IDLE, observe(STEADY, STEADY, STEADY), True, id="a majority that forms no quorum"),
+        pytest.param(STOPPED, ALL_STOPPED, True, id="an interrupted recovery is not undone"),
+        pytest.param(JOINING, ALL_STOPPED, False, id="the same restore has saved the data already"),
+    ],
+)
+def test_restore_saves_the_data_that_it_replaces(
+    states: dict[str, State], phase: str, observation: Observation, *, needs_final_snapshot: bool
+) -> None:
+    step = phases.decide_next_step(states[phase], observation, REPAIR, RESTORE)
+    assert step == phases.BeginRecovery(needs_final_snapshot)
+
+
+def test_finished_restore_of_the_same_snapshot_is_repeated_with_a_last_snapshot(
+    states: dict[str, State],
+) -> None:
+    finished = phases.enter_idle(states[JOINING])
+    observation = observe(RUNNING, RUNNING, RUNNING, cluster_id=NEW_CLUSTER_ID)
+    assert phases.decide_next_step(finished, observation, REPAIR, RESTORE) == phases.BeginRecovery(
+        needs_final_snapshot=True
+    )
+
+
+def test_repair_that_may_lose_no_write_does_not_rebuild_the_cluster(states: dict[str, State]) -> None:
+    survivor, request = observe(RUNNING, InstanceStatus(), InstanceStatus()), replace(REPAIR, lossless=True)
+    assert isinstance(phases.decide_next_step(states[IDLE], survivor, request, RecoveryProgress()), Refuse)
+
+
+def test_cluster_that_answers_without_a_quorum_does_not_count_as_working(states: dict[str, State]) -> None:
+    view = ClusterView(OLD_CLUSTER_ID, (), has_quorum=False)
+    observation = replace(observe(RUNNING, InstanceStatus(), InstanceStatus()), view=view)
+    step = phases.decide_next_step(states[IDLE], observation, REPAIR, RecoveryProgress())
+    assert step == phases.BeginRecovery(needs_final_snapshot=False)
+    stopping = phases.enter_stopping(states[IDLE], observation, "run")
+    assert not stopping.recovery.paused_instances
+    assert not phases.should_resume_old_cluster(stopping, observation)
+    assert not phases.should_resume_old_cluster(stopping, ALL_STOPPED)
+    assert not phases.enter_resuming(phases.record_stop_command(stopping, "i-1")).recovery.paused_instances
+
+
+@pytest.mark.parametrize(
+    ("phase", "progress", "expected"),
+    [
+        (STOPPING, {"needs_final_snapshot": True}, phases.StopMembers()),
+        (STOPPED, {"needs_final_snapshot": True, "data": DATA}, phases.TakeFinalSnapshot()),
+        (STOPPED, {}, phases.PrepareData()),
+        (STOPPED, {"data": PreparedData()}, phases.ReportNoData("")),
+        (STOPPED, {"data": DATA}, phases.ChooseBootstrapMember(MEMBERS[0].desired)),
+        (
+            STOPPED,
+            {"data": PreparedData(owner=MEMBERS[2].desired)},
+            phases.ChooseBootstrapMember(MEMBERS[2].desired),
+        ),
+        (
+            STOPPED,
+            {"data": DATA, "failed_members": tuple(managed.desired for managed in MEMBERS)},
+            phases.AwaitNewInstances(),
+        ),
+    ],
+)
+def test_members_stop_and_their_data_is_saved_before_a_new_cluster_starts(
+    states: dict[str, State], phase: str, progress: dict[str, Any], expected: Step
+) -> None:
+    begun = RecoveryProgress(has_begun=True, **progress)
+    assert phases.decide_next_step(states[phase], ALL_STOPPED, REPAIR, begun) == expected
+
+
+@pytest.mark.parametrize(
+    ("data", "min_revision", "revision", "is_reported"),
+    [
+        (SNAPSHOT_OF_A_REPAIR, None, 0, True),
+        (SNAPSHOT_OF_A_REPAIR, 0, 0, False),
+        (SNAPSHOT_OF_A_REPAIR, None, 10, False),
+        (DATA, None, 0, False),
+    ],
+)
+def test_repair_falls_back_to_a_snapshot_only_if_the_user_was_asked(
+    states: dict[str, State],
+    data: PreparedData,
+    min_revision: int | None,
+    revision: int,
+    *,
+    is_reported: bool,
+) -> None:
+    observation = observe(*[replace(AT_REST, revision=revision)] * 3)
+    request, progress = (
+        replace(REPAIR, min_revision=min_revision),
+        RecoveryProgress(has_begun=True, data=data),
+    )
+    step = phases.decide_next_step(states[STOPPED], observation, request, progress)
+    assert isinstance(step, phases.ReportNoData) == is_reported
+
+
+def test_only_the_chosen_member_starts_the_cluster_although_another_has_newer_data(
+    states: dict[str, State],
+) -> None:
+    observation = observe(AT_REST, replace(AT_REST, revision=200), InstanceStatus())
+    step = phases.decide_next_step(
+        states[BOOTSTRAPPING], observation, REPAIR, RecoveryProgress(has_begun=True)
+    )
+    assert step == phases.JoinMembers((MEMBERS[0].desired, MEMBERS[1].desired))
+
+
+def test_member_that_serves_in_the_new_cluster_stays_although_its_agent_is_silent(
+    states: dict[str, State],
+) -> None:
+    observation = replace(
+        observe(InstanceStatus(), InstanceStatus(), AT_REST), view=build_view("serving unseen")
+    )
+    step = phases.decide_next_step(states[JOINING], observation, REPAIR, RecoveryProgress(has_begun=True))
+    assert step == phases.JoinMembers((MEMBERS[0].desired, MEMBERS[2].desired))
+
+
+# --- The stored state ---
+
+
+@pytest.mark.parametrize("phase", [STOPPING, STOPPED, BOOTSTRAPPING, JOINING, RESUMING])
+def test_stack_refuses_updates_until_the_recovery_has_ended(states: dict[str, State], phase: str) -> None:
+    assert states[phase].recovery.unfinished
+    assert not states[phase].settled
+    assert not phases.enter_idle(states[phase]).recovery.unfinished
+
+
+def test_new_cluster_has_no_id_and_a_token_of_its_own(states: dict[str, State]) -> None:
+    for phase in (BOOTSTRAPPING, REPLACING):
+        assert (states[phase].cluster_id, states[phase].recovery.number) == (0, 1)
+    assert not states[REPLACING].settled
+
+
+def test_only_the_members_that_a_restore_has_paused_and_that_are_up_resume(states: dict[str, State]) -> None:
+    observation = observe(AT_REST, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID)
+    assert phases.enter_stopping(states[IDLE], observation, "run").recovery.paused_instances == ("i-2", "i-3")
+    partly = phases.record_stop_command(phases.enter_stopping(states[IDLE], WORKING, "run"), "i-2")
+    assert phases.find_members_to_resume(partly, WORKING.survivors) == [MEMBERS[1]]
+    silent, off = (
+        observe(InstanceStatus(), AT_REST, AT_REST, first_ec2_state=state) for state in ("running", "stopped")
+    )
+    assert phases.find_members_to_resume(states[STOPPED], silent.survivors) == [*MEMBERS[1:], MEMBERS[0]]
+    assert phases.find_members_to_resume(states[STOPPED], off.survivors) == [*MEMBERS[1:]]
+
+
+def test_recovery_cannot_be_undone_once_it_has_stopped_an_instance_of_release_0_5(
+    states: dict[str, State],
+) -> None:
+    legacy = observe(replace(RUNNING, upload=None), RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID)
+    stopping = phases.enter_stopping(states[IDLE], legacy, "run")
+    assert not stopping.recovery.paused_instances
+    assert phases.can_undo(phases.record_stop_command(stopping, "i-2"), legacy.survivors)
+    assert not phases.can_undo(phases.record_stop_command(stopping, "i-1"), legacy.survivors)
+
+
+def test_member_that_has_staged_the_snapshot_starts_the_cluster() -> None:
+    first, second, third = (managed.desired for managed in MEMBERS)
+    progress = RecoveryProgress(staging=StagingProgress(third, failed_members=(first,)))
+    assert phases.find_bootstrap_candidates(ALL_STOPPED.survivors, progress) == [third, second, first]
+
+
+def test_member_that_was_not_stopped_is_abandoned_and_only_a_restore_makes_data_stale(
+    states: dict[str, State],
+) -> None:
+    survivors = observe(AT_REST, AT_REST, InstanceStatus()).survivors
+    restore, repair = (
+        phases.enter_bootstrapping(states[STOPPED], survivors, data, MEMBERS[0].desired, 1.0).recovery
+        for data in (DATA, SNAPSHOT_OF_A_REPAIR)
+    )
+    assert restore.abandoned_addresses == repair.abandoned_addresses == ("10.0.0.3",)
+    assert (restore.stale_addresses, repair.stale_addresses) == (("10.0.0.2", "10.0.0.3"), ())
+    assert (restore.snapshot_uri, restore.revision - restore.revision_bump) == ("s3://bucket/a.db", 50)
