@@ -21,6 +21,7 @@ DEFAULT_MODULES = (
     "gate.py",
     "planning/admission.py",
     "planning/deletion.py",
+    "planning/departure.py",
     "planning/disruptions.py",
     "planning/recovery/fencing.py",
     "planning/recovery/phases.py",

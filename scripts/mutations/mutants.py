@@ -44,7 +44,7 @@ class DisableCondition:
         return _replace_with_keyword(node, self._choose_constant(node))
 
     def _choose_constant(self, node: Any) -> str:
-        if node.parent is None or node.type == "keyword":
+        if node.parent is None or node.type == "keyword" or node.get_next_leaf() == ":=":
             return ""
         if node.parent.type in {"and_test", "or_test"}:
             return str(node.parent.type == "and_test")
