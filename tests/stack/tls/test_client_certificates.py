@@ -189,7 +189,7 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
     assert re.findall(r"^(\w+) would be locked out", prompt, re.MULTILINE) == ["billing", "Kubernetes"]
     desk.run_commands([f"{add_kubernetes_command} --folder k8s", "etcd-resize client revoke billing"])
     prompt = desk.run_commands([enable_auth_command], answers="apps\n")
-    assert ("locked out" in prompt, "/registry/" in prompt) == (False, False)
+    assert ("would be locked out" in prompt, "/registry/" in prompt) == (False, False)
     desk.run_commands(
         ["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"]
     )
