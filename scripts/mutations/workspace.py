@@ -25,7 +25,7 @@ from scripts.mutations.mutants import Mutant
 QUICK_TESTS = "not integration and not stack and not artifact and not ci and not long"
 """The marks of ``make test-unit``. These tests use no real service that a mutant could harm."""
 PYTEST = (sys.executable, "-m", "pytest", "--quiet", "--tb=no")
-MIN_TIMEOUT_SECONDS, TIMEOUT_FACTOR = 20, 5
+MIN_TIMEOUT_SECONDS, TIMEOUT_FACTOR = 10, 3
 """A test counts as an endless loop after this time, plus this multiple of the usual duration of the slowest test."""
 
 
@@ -129,8 +129,8 @@ class Workspace:
     def _rank_covering_tests(self, mutant: Mutant) -> list[str]:
         """Return the tests that reach the mutant, with the likeliest to notice it first.
 
-        These are the tests that have killed another mutant of the module, and then those whose path has its name.
-        Among equals, a quick test that reaches the module's rarely reached lines comes first.
+        A test that reaches a rarely reached line near the mutant was probably written for that code. It comes early if
+        it is also quick. Only the tests that have killed another mutant of the module precede it.
         """
         if mutant.module not in self._tests_by_line:
             contexts = self._coverage.contexts_by_lineno(str(self.folder / mutant.module))
@@ -138,13 +138,12 @@ class Workspace:
                 line: {context.rpartition("|")[0] for context in names} for line, names in contexts.items()
             }
         tests_by_line, rarity = self._tests_by_line[mutant.module], defaultdict[str, float](float)
-        for tests in tests_by_line.values():
+        for line, tests in tests_by_line.items():
             for test in tests:
-                rarity[test] += 1 / len(tests)
+                rarity[test] += 1 / len(tests) ** 2 / (1 + abs(line - mutant.line))
 
-        def rank(test: str) -> tuple[bool, bool, float]:
-            path, cost = test.partition("::")[0], self._seconds[test] / rarity[test]
-            return (mutant.module, test) not in self._killers, mutant.module.stem not in path, cost
+        def rank(test: str) -> tuple[bool, float]:
+            return (mutant.module, test) not in self._killers, self._seconds[test] / rarity[test]
 
         return sorted(sorted(tests_by_line.get(mutant.line, set()) & self._seconds.keys()), key=rank)
 
