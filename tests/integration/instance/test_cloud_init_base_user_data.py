@@ -127,7 +127,7 @@ def run_in_container(release: str, script: str, *documents: bytes) -> list[str]:
 
 
 @EACH_DEBIAN_RELEASE
-def test_stack_changes_only_the_files_of_etcd(release: str) -> None:
+def test_stack_changes_only_the_files_of_etcd_and_the_hour_of_upgrades(release: str) -> None:
     kinds = {"plain": USER_CLOUD_CONFIG.replace("\n", "\r\n"), **ORDER_LOGGING_SCRIPTS}
     document = base_user_data.build_multipart(
         *(base_user_data.build_mime_part(f"text/{kind}", text.encode()) for kind, text in kinds.items())
@@ -141,7 +141,10 @@ def test_stack_changes_only_the_files_of_etcd(release: str) -> None:
     assert any(line.startswith("/srv/later -rw-r--r-- anna:adm ") for line in without_stack)
     assert "order bootcmd x-shellscript-per-boot x-shellscript runcmd" in without_stack
     assert without_stack - with_stack == set()
-    assert {line for line in with_stack - without_stack if "etcd" not in line.split()[0]} == set()
+    added_paths = {line.split()[0] for line in with_stack - without_stack}
+    assert {path for path in added_paths if "etcd" not in path} == {
+        "/usr/local/lib/systemd/system/apt-daily-upgrade.timer"
+    }
 
 
 @EACH_DEBIAN_RELEASE
