@@ -696,3 +696,14 @@ def test_interrupted_deletion_has_warned_and_names_what_is_left_undone(
     account.status, account.handle_delete = "DELETE_IN_PROGRESS", lambda: None
     account.run_delete("--without-snapshot")
     assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])
+
+
+def test_forced_deletion_terminates_an_instance_that_no_stack_deletes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        "etcd_resize_cli.repair.member_stacks.delete_orphaned_member_stacks", Mock(return_value=False)
+    )
+    account = DeletableAccount(status="DELETE_FAILED", report=None)
+    account.run_delete("--without-snapshot")
+    assert (account.status, account.list_remaining_instances()) == ("DELETE_COMPLETE", [])

@@ -308,3 +308,19 @@ def test_healing_ignores_the_lock_unless_its_holder_is_pausing_the_silent_member
         heal_dead_member(world.stack(), report, DAY_SECONDS)
         world.clock.sleep(60)
     assert (reboot.called, world.bucket.restart_locks[STATE_PREFIX]) == (is_rebooted, lock)
+
+
+def test_event_that_is_overtaken_after_the_review_takes_no_step(
+    world: FakeStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The later event needs no lock for restarts, so only the stack's lock shows it."""
+    entries, admit = world.member_entries, Gate.admit
+
+    def admit_and_get_overtaken(gate: Gate, disruption: Disruption) -> None:
+        admit(gate, disruption)
+        world.send_cluster_event(entries, "rollback")
+
+    monkeypatch.setattr(Gate, "admit", admit_and_get_overtaken)
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(entries[:2], "update")
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]

@@ -320,3 +320,14 @@ def test_update_that_begins_during_the_confirmation_keeps_the_lock() -> None:
     with pytest.raises(CommandError, match="a change of the stack has begun"):
         restore(world)
     assert world.state == state
+
+
+def test_update_that_hangs_blocks_neither_a_repair_nor_the_restore_of_a_cluster_that_is_down() -> None:
+    for recover in (repair, restore):
+        world = create_staging_stack(3)
+        for number in (1, 2):
+            world.destroy(get_instance(world, number))
+        begin_update_without_new_settings(world)
+        with suppress(CommandError):  # The lost members cannot be replaced during the update.
+            recover(world)
+        assert world.state.recovery.number == 1

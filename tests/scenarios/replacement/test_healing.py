@@ -15,8 +15,9 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import AutomationStatus
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.replacement import Outage
+from etcd_resize.model.replacement import Outage, Outages
 from etcd_resize.model.stack_description import StackDescription
+from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import format_problems
@@ -435,3 +436,18 @@ def test_instance_is_not_rebooted_if_the_gate_refuses(
     cluster.hang_member(3)
     assert "the quorum may depend on it" in cluster.run_health_checks(5).step_text
     assert cluster.ec2.power_actions == []
+
+
+@pytest.mark.parametrize("fault", ["hang_member", "stop_instance", "terminate_instance"])
+def test_status_shows_the_step_that_is_due_but_does_not_take_it(cluster: HealingCluster, fault: str) -> None:
+    getattr(cluster, fault)(2)
+    world, now = cluster.world, cluster.world.clock.now
+    outage = Outage(cluster.find_instance_id(2), now - HEALING_GRACE_SECONDS)
+    world.bucket.write_member_outages(STATE_PREFIX, Outages((outage,), now))
+    report = check_cluster_health(world.stack(), read_only=True)
+    assert report
+    cluster.ec2.start = cluster.ec2.reboot = power = Mock()  # type: ignore[method-assign]
+    healing = heal_dead_member(world.stack(), report, HEAL_AFTER_SECONDS, read_only=True)
+    assert healing.step_text.startswith(("start", "restart", "replace"))
+    assert (power.call_args_list, cluster.stacks.updates) == ([], [])
+    assert world.bucket.read_member_outages(STATE_PREFIX).members == (outage,)

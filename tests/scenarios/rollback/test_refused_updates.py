@@ -8,6 +8,7 @@ import pytest
 
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.planning.admission import MAX_SIGNING_DELAY_SECONDS
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
 
@@ -44,8 +45,12 @@ def test_rollback_of_refused_settings_succeeds(
 
 
 def test_rollback_of_refused_members_succeeds(world: FakeStack) -> None:
+    began_at = world.clock.now
     with pytest.raises(Refused, match="has not finished"):
         world.reconcile(world.member_entries[:2])
+    assert world.clock.now - began_at < MAX_SIGNING_DELAY_SECONDS, (
+        "the rollback would not fit the update's turn"
+    )
     world.roll_back_cluster(world.member_entries)
     assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
 

@@ -262,3 +262,14 @@ def test_deletion_that_cannot_write_its_state_keeps_the_voters_of_a_joined_clust
     monkeypatch.undo()
     world.delete()
     assert (world.list_member_names(), world.instances.protected) == (["m1"], set())
+
+
+def test_rollback_releases_a_forgotten_voter_but_adopts_no_member_that_never_joined() -> None:
+    world, added = grow_and_begin_rollback(during="true")
+    never_joined = world.create_member(4)
+    change_state(world, lambda state: replace(state, members=state.members[:1], response=()))
+    world.instances.unprotect = Mock(wraps=world.instances.unprotect)  # type: ignore[method-assign]
+    finish_rollback(world, [*added, never_joined])
+    assert {call.args[0] for call in world.instances.unprotect.call_args_list} == {
+        *map(get_entry_instance, added)
+    }
