@@ -44,11 +44,12 @@ class DisableCondition:
         return _replace_with_keyword(node, self._choose_constant(node))
 
     def _choose_constant(self, node: Any) -> str:
-        if node.parent is None or node.type == "keyword" or node.get_next_leaf() == ":=":
+        if node.parent is None or node.type == "keyword":
             return ""
         if node.parent.type in {"and_test", "or_test"}:
             return str(node.parent.type == "and_test")
-        if node.get_previous_sibling() in {"if", "elif"}:
+        # parso cannot parse a `case`, so it does not see that the name in `if name := …` is part of a condition.
+        if node.get_previous_sibling() in {"if", "elif"} and node.get_next_leaf().value != ":=":
             return str(node.parent.type == "comp_if")
         return ""
 
