@@ -58,7 +58,9 @@ class RestorableEtcd:
     def run_etcdctl(self, *arguments: str) -> str:
         """Run etcdctl, and return its output."""
         login = [f"--user={self.user.name}:{self.user.password}"] if self.user else []
-        options = [f"--endpoints={self.identity.client_url}", "--command-timeout=60s", *login]
+        # The login must finish within the timeout for the connection, and can take seconds on a busy computer.
+        timeouts = ["--dial-timeout=60s", "--command-timeout=60s"]
+        options = [f"--endpoints={self.identity.client_url}", *timeouts, *login]
         command = [self._binary.with_name("etcdctl"), *options, *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
