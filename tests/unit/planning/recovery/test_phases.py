@@ -13,7 +13,7 @@ import pytest
 
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.instance.agent import REVISION_BUMP
-from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
+from etcd_resize.model.instance_status import READY, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Refuse, Step
 from etcd_resize.model.records import (
@@ -463,6 +463,21 @@ def test_recovery_cannot_be_undone_once_it_has_stopped_an_instance_of_release_0_
     assert not stopping.recovery.paused_instances
     assert phases.can_undo(phases.record_stop_command(stopping, "i-2"), legacy.survivors)
     assert not phases.can_undo(phases.record_stop_command(stopping, "i-1"), legacy.survivors)
+
+
+def test_member_that_the_new_cluster_lacks_and_whose_agent_is_silent_is_left_out(
+    states: dict[str, State],
+) -> None:
+    observation = replace(observe(RUNNING, InstanceStatus(), InstanceStatus()), view=build_view("serving"))
+    step = phases.decide_next_step(states[JOINING], observation, REPAIR, RecoveryProgress(has_begun=True))
+    assert step == phases.JoinMembers((MEMBERS[0].desired,))
+
+
+def test_restore_stages_its_data_before_the_members_stop(states: dict[str, State]) -> None:
+    ready = replace(RUNNING, staging=StagingResult(), disk_free_bytes=2**40)
+    observation = replace(observe(ready, ready, ready), view=build_view("serving serving serving"))
+    step = phases.decide_next_step(states[IDLE], observation, REPAIR, RecoveryProgress(DATA.snapshot))
+    assert step == phases.StageData(MEMBERS[1].desired, DATA.snapshot)
 
 
 def test_member_that_has_staged_the_snapshot_starts_the_cluster() -> None:
