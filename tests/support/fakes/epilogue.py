@@ -16,6 +16,7 @@ import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize.etcd.releases import can_defragment_safely
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.planning.recovery.plans import parse_snapshot_time, select_candidate_snapshots
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
@@ -169,6 +170,9 @@ def _check_automatic_replacement(world: FakeStack, parameters: Mapping[str, str]
 
 def _assert_update_is_requested(world: FakeStack, parameters: Mapping[str, str], feature: str) -> None:
     """Run the health function, and discard the update that it requests, which would clean up the stored state."""
+    if parameters["SnapshotRate"] == "off" and parameters["SnapshotMaxAgeHours"] != "0":
+        # This user takes the snapshots, and the replacement waits for a recent one.
+        run_maintenance_action(world.stack(), {"action": "snapshot"}, world.budget)
     with patch.object(world.stacks, "update_parameters") as update_parameters:
         report = invoke_health_function(world, parameters, {})
     assert update_parameters.called, f"{feature} replaces no member: {report[feature]}"
