@@ -20,7 +20,7 @@ pytestmark = pytest.mark.stack
 @pytest.mark.parametrize(
     ("selection", "step_count", "min_faults"),
     [
-        pytest.param(["--steps", "1"], 1, 1, marks=pytest.mark.ci, id="first-step"),
+        pytest.param(["--steps", "1"], 1, 1, marks=pytest.mark.long, id="first-step"),
         pytest.param([], 4, 2, marks=pytest.mark.long, id="all-steps"),
     ],
 )
