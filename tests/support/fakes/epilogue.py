@@ -47,8 +47,8 @@ EARLIER_FAULTS = (
         "cannot read s3://earlier/",
     ),
     (
-        "etcd_resize.engine.restore_sources.RestoreSources._replace_expired_copy",
-        lambda _self, recovery, _uris: recovery,
+        "etcd_resize.engine.restore_sources.replace_origin_if_unreadable",
+        lambda _services, recovery, _uris: recovery,
         "the repair fails in spite of a good snapshot",
     ),
     (
