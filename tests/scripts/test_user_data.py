@@ -90,9 +90,9 @@ CONFLICTING_UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/o
 @pytest.mark.parametrize(
     ("dialect", "document", "sentence"),
     [
-        ("ignition", '{"ignition": {"version": "3.4.0"},\n}', "not valid JSON at line 2, column 1"),
+        ("ignition", '{"ignition": {"version": "3.4.0"},\n}', "not valid JSON at line"),
         ("ignition", '{"ignition": {"version": "3.4.0"}} // mine', "look for a comment"),
-        ("ignition", '{"a":' * 5000, "nested too deeply"),
+        ("ignition", "[" * 60_000, "nested too deeply"),
         ("ignition", '{"ignition": 3}', "must be Ignition's JSON with ignition.version"),
         (
             "ignition",

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import count
 from typing import Any, ClassVar
 
 from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
@@ -82,7 +81,8 @@ class FakeBucket(StateStore, KeyStore):
     """The documents that users have uploaded, by URI."""
     key_store: MutableMapping[str, bytes] = field(default_factory=dict)
     """Keys and certificates, by cluster and name."""
-    numbers: Iterator[int] = field(default_factory=count)
+    numbers: Iterator[int] = field(default_factory=lambda: iter(range(10**9)))
+    """Unlike ``itertools.count``, this can be copied in Python 3.12 and newer."""
     broken: str = ""
 
     def __post_init__(self) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import gzip
-import itertools
 import re
 import socket
 from collections.abc import Callable, Iterable, Mapping
@@ -114,7 +113,7 @@ class FakeStack(FakeCloudFormation):
     """How long an instance takes to receive the data of its cluster."""
     existing: Mapping[str, str] = field(default_factory=dict)
     """The addresses by member name of an existing cluster that the stack joins."""
-    numbers: Iterable[int] = field(default_factory=lambda: itertools.count(1))
+    numbers: Iterable[int] = field(default_factory=lambda: iter(range(1, 10**9)))
     broken: dict[str, str] = field(default_factory=dict)
     """The error with which an instance failed to install etcd, by instance ID."""
     unreachable_url_parts: tuple[str, ...] = ()
