@@ -90,7 +90,13 @@ CONFLICTING_UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/o
 @pytest.mark.parametrize(
     ("dialect", "document", "sentence"),
     [
-        ("ignition", '{"ignition": {"version": "3.4.0"},\n}', "not valid JSON at line"),
+        (
+            "ignition",
+            '{"ignition": {"version": "3.4.0"},\n}',
+            # Python 3.13 points at the comma, and earlier versions at the bracket.
+            "not valid JSON at "
+            + ("line 1, column 34" if sys.version_info >= (3, 13) else "line 2, column 1"),
+        ),
         ("ignition", '{"ignition": {"version": "3.4.0"}} // mine', "look for a comment"),
         ("ignition", "[" * 60_000, "nested too deeply"),
         ("ignition", '{"ignition": 3}', "must be Ignition's JSON with ignition.version"),
