@@ -19,6 +19,7 @@ from etcd3 import etcdrpc
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES
+from etcd_resize.instance.reachability import close_error_response
 from etcd_resize.model.key_values import (
     EncodedKeyPage,
     GuardedWrite,
@@ -188,7 +189,10 @@ def _call_unless_too_large(etcd: EtcdClient, action: str, method: str, request: 
 def _download_batch(url: str, sha256: str) -> bytes:
     """Download a batch, and verify that it is the one that was planned."""
     try:
-        with urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS) as response:  # noqa: S310 - This is a presigned S3 URL.
+        with (
+            close_error_response(),
+            urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS) as response,
+        ):  # noqa: S310 - This is a presigned S3 URL.
             content: bytes = response.read()
     except (OSError, HTTPException) as error:
         raise Retryable(

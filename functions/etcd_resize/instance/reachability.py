@@ -6,8 +6,9 @@ import os
 import socket
 import time
 import urllib.request
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
@@ -74,13 +75,25 @@ def retry_read(read: Callable[[], _T]) -> _T:
     """Return the result of a request that changes nothing, and retry it after a timeout, a reset or a server error."""
     for delay in RETRY_DELAYS_SECONDS:
         try:
-            return read()
+            with close_error_response():
+                return read()
         except OSError as error:
             cause = getattr(error, "reason", error)  # urllib wraps the errors of a connection.
             if not (_is_server_error(error) or isinstance(cause, TimeoutError | ConnectionResetError)):
                 raise
         time.sleep(delay)
-    return read()
+    with close_error_response():
+        return read()
+
+
+@contextmanager
+def close_error_response() -> Iterator[None]:
+    """Close the response of an HTTPError that the block raises. urllib leaves its connection open."""
+    try:
+        yield
+    except HTTPError as error:
+        error.close()
+        raise
 
 
 def _is_server_error(error: OSError) -> bool:

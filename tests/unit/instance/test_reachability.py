@@ -43,7 +43,7 @@ def test_presigned_url_keeps_its_host_in_the_playground(monkeypatch: pytest.Monk
 
 
 def build_http_error(status: int) -> HTTPError:
-    return HTTPError("", status, "failed", Message(), None)
+    return HTTPError("", status, "failed", Message(), io.BytesIO())
 
 
 @pytest.mark.parametrize(
@@ -69,3 +69,4 @@ def test_read_from_s3_is_retried_after_a_timeout_or_a_server_error(
     else:
         internet.check_urls_reachable(urls)
     assert urlopen.call_count == len(errors) + (not refusal)
+    assert all(error.closed for error in errors if isinstance(error, HTTPError))
