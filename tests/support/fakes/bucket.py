@@ -84,6 +84,9 @@ class FakeBucket(StateStore, KeyStore):
     numbers: Iterator[int] = field(default_factory=lambda: iter(range(10**9)))
     """Unlike ``itertools.count``, this can be copied in Python 3.12 and newer."""
     broken: str = ""
+    snapshot_bytes: int = 0
+    """The size that new snapshots claim to have, or 0 for the size of their fake content."""
+    during_verification: Callable[[], None] = lambda: None
 
     def __post_init__(self) -> None:
         s3 = self.s3
@@ -124,6 +127,12 @@ class FakeBucket(StateStore, KeyStore):
 
     # --- The snapshot store ---
 
+    def set_snapshot_size(self, size: int) -> None:
+        """Make all present and future snapshots claim this size in bytes."""
+        self.snapshot_bytes = size
+        self.stored = {cluster: replace(snapshot, size=size) for cluster, snapshot in self.stored.items()}
+        self.restorations = {uri: replace(snapshot, size=size) for uri, snapshot in self.restorations.items()}
+
     def upload_snapshot(
         self,
         cluster: str,
@@ -136,7 +145,9 @@ class FakeBucket(StateStore, KeyStore):
         size = sum(len(chunk) for chunk in chunks)
         assert size, "an empty snapshot"
         self.snapshots.append(f"{cluster}/{name}")
-        self.stored[cluster] = StoredSnapshot(self.snapshots[-1], size, version, contents)
+        self.stored[cluster] = StoredSnapshot(
+            self.snapshots[-1], self.snapshot_bytes or size, version, contents
+        )
         return self.snapshots[-1]
 
     def find_newest_snapshot(self, cluster: str) -> tuple[float, str] | None:
@@ -161,7 +172,7 @@ class FakeBucket(StateStore, KeyStore):
             return super()._list_objects(prefix, key, **options)
         self._raise_if_broken()
         return [
-            {"Key": name, "LastModified": position}
+            {"Key": name, "LastModified": position, "Size": self.snapshot_bytes}
             for position, name in enumerate(self.snapshots)
             if name.removeprefix("s3://bucket/").startswith(prefix.removesuffix("snapshots/"))
         ]
@@ -232,6 +243,7 @@ class FakeBucket(StateStore, KeyStore):
     def verify_and_store_snapshot(
         self, cluster: str, name: str, uris: list[str], version: str, md5: str = ""
     ) -> str:
+        self.during_verification()
         return self.upload_snapshot(cluster, name, [self.describe_snapshot(uris[0]).uri.encode()], version)
 
     def find_etcd_archive(self, cluster: str, name: str) -> str:

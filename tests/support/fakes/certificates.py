@@ -56,7 +56,10 @@ def invoke_action(world: FakeStack, action: str, name: str = "", **extra_fields:
     """Invoke a client certificate action with a valid proof of access, and return the response."""
     proof = hashlib.sha256(world.bucket.key_store.get("etcd/client/client-key.pem", b"")).hexdigest()
     event = {"stack": STATE_PREFIX, "action": action, "name": name, "proof": proof, **extra_fields}
-    return client_certificates.handle_client_certificate_request(world.create_services(), event, 800.0)
+    with world.lambda_limit.limit_invocation():
+        return client_certificates.handle_client_certificate_request(
+            world.create_services(), event, world.budget
+        )
 
 
 def find_rejecting_members(world: FakeStack, serial: str) -> list[str]:

@@ -16,6 +16,7 @@ from typing import Any
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.maintenance import DEFRAGMENT_TIMEOUT_SECONDS
 from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
 from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
@@ -100,6 +101,10 @@ class FakeCluster:
     """The requests for v2 keys that each member has received, or None if its metrics cannot be read."""
     snapshot_seconds: float = 0.0
     """How many seconds a snapshot takes."""
+    defragment_seconds: float = 0.0
+    """How many seconds the defragmentation of a member takes."""
+    defragments_until: dict[int, float] = field(default_factory=dict)
+    """The time at which the latest slow defragmentation ends, by member ID. Until then, the member does not respond."""
     failing_snapshots: int = 0
     """How many of the next snapshots fail halfway."""
     open_streams: dict[int, int] = field(default_factory=dict)
@@ -194,7 +199,7 @@ class FakeCluster:
         return 0
 
     def get_health(self, member: Member) -> Health:
-        if member.id in self.hidden:
+        if member.id in self.hidden or self.clock.now < self.defragments_until.get(member.id, 0):
             return DOWN
         if self.is_serving(member):
             size, in_use = self.sizes.get(member.id, (self.size, self.size))
@@ -391,6 +396,11 @@ class FakeGateway:
         self.cluster.history.append(f"defragment {member.name}")
         in_use = self.cluster.get_health(member).db_in_use
         self.cluster.sizes[member.id] = (in_use, in_use)
+        if seconds := self.cluster.defragment_seconds:
+            self.cluster.defragments_until[member.id] = self.cluster.clock.now + seconds
+            self.cluster.clock.sleep(min(seconds, DEFRAGMENT_TIMEOUT_SECONDS))
+            if seconds > DEFRAGMENT_TIMEOUT_SECONDS:  # etcd continues after the client has given up.
+                raise Retryable(f"defragment {member.label}: no answer in time")
 
     def call_kv_service(self, action: str, call: object) -> None:
         raise Retryable(f"cannot {action}: this fake has no keys")

@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from etcd_resize.model.snapshots import StoredSnapshot
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.recovery import procedure
 from tests.support.fakes import events
@@ -53,7 +54,8 @@ def get_member_machine(world: FakeStack, number: int) -> FakeMachine:
 def add_readable_snapshot(world: FakeStack, uri: str = SNAPSHOT_URI, **changes: Any) -> None:
     """Make a snapshot of the cluster readable at this URI."""
     address = next(iter(world.bucket.members)).partition("@")[2]
-    snapshot = RestoreSnapshot(uri, "0" * 64, 1000, revision=50, members=(f"etcd-1@{address}",))
+    size = world.bucket.snapshot_bytes or 1000
+    snapshot = RestoreSnapshot(uri, "0" * 64, size, revision=50, members=(f"etcd-1@{address}",))
     world.bucket.restorations[uri] = replace(snapshot, **changes)
 
 
@@ -63,6 +65,8 @@ def take_fake_snapshot(world: FakeStack, revision: int, name_prefix: str = "", *
     now = datetime.fromtimestamp(world.clock.time(), UTC)
     uri = f"s3://bucket/etcd/snapshots/{name_prefix}{now:%Y%m%dT%H%M%SZ}-r{revision}-etcd-1.db"
     world.bucket.snapshots.append(uri)
+    if world.bucket.snapshot_bytes:
+        world.bucket.stored["etcd"] = StoredSnapshot(uri, world.bucket.snapshot_bytes, "", None)
     add_readable_snapshot(world, uri, revision=revision, **changes)
     world.clock.sleep(2)
     return uri

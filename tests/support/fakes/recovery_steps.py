@@ -6,10 +6,12 @@ from collections.abc import Collection
 
 import pytest
 
+from etcd_resize.model.snapshots import StoredSnapshot
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.durations import Durations
 from tests.support.fakes.simulated_recovery import (
     Host,
     SimulatedOperations,
@@ -25,6 +27,15 @@ def create_stack(size: int, **settings: str) -> SimulatedStack:
     world.take_snapshot()
     world.write()
     world.etcd.history.clear()
+    return world
+
+
+def create_slow_stack(size: int, durations: Durations, **settings: str) -> SimulatedStack:
+    """Create a stack as ``create_stack`` does. Afterwards, its steps take this long, and Lambda's limit applies."""
+    world = create_stack(size, **durations.build_settings() | settings)
+    world.bucket.stored["etcd"] = StoredSnapshot(world.bucket.snapshots[-1], 1000, "", None)
+    world.set_durations(durations)
+    world.enforce_lambda_limit()
     return world
 
 

@@ -25,6 +25,7 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.instance_status import (
     STAGING_FAILED,
     STAGING_READY,
+    STAGING_RUNNING,
     UNKNOWN,
     InstanceStatus,
     StagingResult,
@@ -53,6 +54,7 @@ from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
 from tests.support.fakes import events
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import get_entry_instance, get_entry_name, get_entry_number
+from tests.support.fakes.lambda_limit import LambdaTimeout
 from tests.support.fakes.recovery_stacks import take_fake_snapshot
 from tests.support.fakes.stack import FakeMachine, FakeStack
 
@@ -107,6 +109,7 @@ class Host:
     staged_values: tuple[str, ...] = ()
     """The initial cluster, the token, the checksum and the revision bump of its staged data."""
     has_used_staged_data: bool = False
+    stages_until: float = 0.0
 
     @property
     def name(self) -> str:
@@ -118,6 +121,10 @@ class Host:
 
     @property
     def runs_etcd(self) -> bool:
+        return self.has_etcd_process and not self.machine.loads_until
+
+    @property
+    def has_etcd_process(self) -> bool:
         is_broken = self.has_crashed or self.is_disk_full or self.database.is_damaged
         return self.is_powered and not (is_broken or self.machine.stopped)
 
@@ -207,6 +214,9 @@ class SimulatedStack(FakeStack):
             for instance, host in self.hosts.items()
             if host.is_powered and not host.is_firewalled
         }
+        for host_with_start in self.hosts.values():
+            if host_with_start.machine.is_activating and not host_with_start.has_etcd_process:
+                host_with_start.machine.cancel_start()
         by_url = {host.machine.identity.peer_url: host for host in self.hosts.values()}
         for member in self.etcd.members:
             host = by_url.get(member.peer_urls[0])
@@ -240,6 +250,7 @@ class SimulatedStack(FakeStack):
 
     def tick(self) -> None:
         super().tick()
+        self._finish_slow_starts(host.machine for host in self.hosts.values() if host.is_firewalled)
         self.synchronize()
 
     # --- EC2 ---
@@ -256,6 +267,9 @@ class SimulatedStack(FakeStack):
         host.restarted_at = self.clock.now
         host.staging, host.staged_values = host.staging and StagingResult(), ()
         self.instances.stopped = {name for name, other in self.hosts.items() if not other.is_powered}
+        host.stages_until = 0.0
+        if is_powered:
+            self.begin_slow_start(host.machine)
         self.synchronize()
 
     def destroy(self, instance: str) -> None:
@@ -277,8 +291,12 @@ class SimulatedStack(FakeStack):
             identity = host.machine.identity
             if identity in statuses and host.is_powered and not host.is_firewalled:
                 if host.staging:
+                    is_staging = self.clock.now < host.stages_until
+                    staging = (
+                        StagingResult(host.staging.name, STAGING_RUNNING) if is_staging else host.staging
+                    )
                     statuses[identity] = replace(
-                        statuses[identity], staging=host.staging, disk_free_bytes=host.free_bytes
+                        statuses[identity], staging=staging, disk_free_bytes=host.free_bytes
                     )
                 if host.is_disk_full:
                     statuses[identity] = InstanceStatus(
@@ -313,8 +331,13 @@ class SimulatedStack(FakeStack):
         is_ready = host.staging.state == STAGING_READY
         host.staged_values = (initial_cluster, token, sha256, bump) if is_ready else ()
         self.etcd.history.append(f"stage {host.name}")
+        host.stages_until = self.clock.now + self.durations.unpack
         self.during_staging()
         self.synchronize()
+
+    def _get_unpack_seconds(self, machine: FakeMachine) -> float:
+        is_staged = any(host.has_used_staged_data for host in self.hosts.values() if host.machine is machine)
+        return 0.0 if is_staged else self.durations.unpack
 
     def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
         host = next(host for host in self.hosts.values() if host.machine is machine)
@@ -356,11 +379,15 @@ class SimulatedLambda:
     def invoke(self, FunctionName: str, Payload: str) -> dict[str, Any]:  # noqa: N803 - These are boto3's names.
         """Run a function of the stack, and return what Lambda's ``Invoke`` would."""
         try:
-            reply = self._run_function(FunctionName.rpartition("-")[2], json.loads(Payload))
+            with self.world.lambda_limit.limit_invocation():
+                reply = self._run_function(FunctionName.rpartition("-")[2], json.loads(Payload))
+        except LambdaTimeout:
+            failure = {"errorMessage": "Task timed out after 900.00 seconds", "errorType": "Sandbox.Timedout"}
         except EtcdResizeError as error:
             failure = {"errorMessage": str(error), "errorType": type(error).__name__}
-            return {"FunctionError": "Unhandled", "Payload": io.StringIO(json.dumps(failure))}
-        return {"Payload": io.StringIO(json.dumps(reply))}
+        else:
+            return {"Payload": io.StringIO(json.dumps(reply))}
+        return {"FunctionError": "Unhandled", "Payload": io.StringIO(json.dumps(failure))}
 
     def _run_function(self, name: str, event: dict[str, Any]) -> Mapping[str, Any]:
         if name == "health":

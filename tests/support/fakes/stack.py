@@ -12,26 +12,38 @@ import socket
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import cache, partial
+from typing import Any
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.engine.services import RESPONSE_RESERVE_SECONDS, Attributes, Services
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
-from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, InstanceStatus, UploadResult
+from etcd_resize.instance.agent import CONNECTION_TIMEOUT_SECONDS
+from etcd_resize.model.instance_status import (
+    FAILED,
+    INSTALLING,
+    READY,
+    SIGNED_PROTOCOL,
+    InstanceStatus,
+    UploadResult,
+)
 from etcd_resize.model.load import CpuSample
-from etcd_resize.model.membership import DesiredMember, Identity, build_client_url
+from etcd_resize.model.membership import DesiredMember, Identity, Member, build_client_url
 from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.model.specs import ArchiveChecksums, RestoreSnapshot
 from tests.support.fakes.bucket import FakeCopyBucket
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance
+from tests.support.fakes.durations import Durations
 from tests.support.fakes.etcd import SERVING, FakeCluster
 from tests.support.fakes.in_process_proxy import create_invoker
+from tests.support.fakes.lambda_limit import MAX_INVOCATION_SECONDS, LambdaLimit
 from tests.support.fakes.route53 import OWN_ZONE_ID, FakeHostedZone, FakeRoute53
 
 STABILIZATION_SECONDS = 5
@@ -94,6 +106,18 @@ class FakeMachine:
     """The times of its drain commands. For DRAIN_SECONDS after each, its member votes but does not respond."""
     draining: int = 0
     """The ID of its member while it is draining, and otherwise 0."""
+    started_at: float | None = None
+    """The time of the latest slow start of its etcd. This is in the future while the agent unpacks a snapshot."""
+    loads_until: float = 0.0
+    """The time at which its etcd will have loaded the database, or 0 if it is not loading."""
+    is_activating: bool = False
+    """Whether its etcd has not served since a slow start. After loading, it also needs a quorum for that."""
+    stops_until: float = 0.0
+    uploads_until: float = 0.0
+
+    def cancel_start(self) -> None:
+        """End a slow start, because the process of etcd has ended."""
+        self.loads_until, self.is_activating = 0.0, False
 
 
 @dataclass
@@ -122,6 +146,9 @@ class FakeStack(FakeCloudFormation):
     """The etcd releases that are on GitHub but not in the built-in table."""
     resolves_domain: bool = True
     """Whether the VPC's name server knows the cluster's domain."""
+    durations: Durations = field(init=False, default_factory=Durations)
+    """How long the steps take. Change this with ``set_durations``."""
+    lambda_limit: LambdaLimit = field(init=False)
     longest_unstarted: float = 0.0
     _unstarted: dict[int, float] = field(default_factory=dict)
 
@@ -138,6 +165,7 @@ class FakeStack(FakeCloudFormation):
             self.settings["ExistingEndpoints"] = ",".join(
                 build_client_url(address, tls=self.tls) for address in addresses
             )
+        self.lambda_limit = LambdaLimit(self.clock)
         self.clock.ticks.append(self.tick)
         self.send_settings_event("Create")
 
@@ -199,6 +227,85 @@ class FakeStack(FakeCloudFormation):
     def download(self, url: str, checksums: Iterable[str]) -> bytes:
         """Return fake content for any URL, as if every file existed on the internet."""
         return f"{url} {[*checksums]}".encode()
+
+    # --- Durations ---
+
+    def set_durations(self, durations: Durations) -> None:
+        """Let the steps take this long from now on, and give the database and the snapshots the matching size."""
+        self.durations, self.boot_seconds, self.data_seconds = durations, durations.boot, durations.catch_up
+        self.etcd.snapshot_seconds, self.etcd.defragment_seconds = durations.snapshot, durations.defragment
+        self.bucket.during_verification = self._wait_for_verification
+        self.instances.after_reboot = self._repeat_interrupted_start
+        if durations.database_bytes:
+            self.etcd.size = durations.database_bytes
+            self.bucket.set_snapshot_size(durations.database_bytes)
+
+    def enforce_lambda_limit(self) -> None:
+        """End each invocation after 15 minutes from now on, and repeat an unfinished event of ``Cluster`` twice."""
+        self.lambda_limit.is_enforced, self.budget = True, MAX_INVOCATION_SECONDS - RESPONSE_RESERVE_SECONDS
+
+    def dispatch_event(self, event: dict[str, Any], budget: float = 0) -> Attributes:
+        handle_event = partial(super().dispatch_event, event, budget)
+        if not (self.lambda_limit.is_enforced and event["ResourceType"] == CLUSTER_RESOURCE_TYPE):
+            return handle_event()
+        with self.sending_events():
+            return self.lambda_limit.deliver_event(handle_event)
+
+    def begin_slow_start(self, machine: FakeMachine, delay: float = 0.0) -> None:
+        """Start an instance's etcd after ``delay`` seconds, and keep it down until it has loaded its database."""
+        if (self.durations.start or delay) and not machine.stopped and (member := self._find_member(machine)):
+            machine.started_at, machine.is_activating = self.clock.now + delay, True
+            machine.loads_until = machine.started_at + self.durations.start
+            self.etcd.down.add(member.id)
+
+    def _repeat_interrupted_start(self, instance: str) -> None:
+        if (machine := self.machines.get(instance)) and machine.is_activating:
+            self.begin_slow_start(machine)
+
+    def _finish_slow_starts(self, machines: Iterable[FakeMachine]) -> None:
+        starting = [(machine, self._find_member(machine)) for machine in machines if machine.is_activating]
+        for machine, member in starting:
+            if member and 0 < machine.loads_until <= self.clock.now:
+                machine.loads_until = 0.0
+                self.etcd.down.discard(member.id)
+        for machine, member in starting:
+            if member is None or (not machine.loads_until and self.etcd.is_serving(member)):
+                machine.cancel_start()
+
+    def _wait_for_verification(self) -> None:
+        # The short sleeps let the clock's callbacks run meanwhile.
+        ends_at = self.clock.now + self.durations.hash
+        while self.clock.now < ends_at:
+            self.clock.sleep(min(10.0, ends_at - self.clock.now))
+
+    def _get_unpack_seconds(self, machine: FakeMachine) -> float:
+        return self.durations.unpack
+
+    def _add_slow_steps_to_status(self, machine: FakeMachine, status: InstanceStatus) -> InstanceStatus:
+        """Hide the results of the steps that are still running, and add the state of etcd's unit."""
+        now = self.clock.now
+        if now < machine.uploads_until:
+            status = replace(status, upload=UploadResult())
+        if now < machine.stops_until:
+            return replace(status, stopped=False, revision=0, unit_state="deactivating")
+        started_at = machine.started_at or machine.joined_at or machine.ready_at
+        if machine.is_activating and now < started_at:
+            return replace(status, joined=False, last_message="", unit_state="inactive", restarts=0)
+        if not (self.durations.start and status.joined and (member := self._find_member(machine))):
+            return status
+        if machine.stopped:
+            return replace(status, unit_state="inactive", restarts=0)
+        if member.id in self.etcd.down and not machine.is_activating:
+            return status
+        return replace(
+            status,
+            protocol=SIGNED_PROTOCOL,
+            unit_state="activating" if machine.is_activating or not member.started else "active",
+            etcd_uptime_seconds=int(now - started_at),
+            restarts=0,
+            fatal_error="",
+            last_message="",
+        )
 
     # --- Instances ---
 
@@ -262,9 +369,17 @@ class FakeStack(FakeCloudFormation):
 
     def kill(self, number: int) -> None:
         self.etcd.down |= {voter.id for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
+        for machine in self._list_voter_machines(number):
+            machine.cancel_start()
 
     def restart(self, number: int) -> None:
         self.etcd.down -= {voter.id for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
+        for machine in self._list_voter_machines(number):
+            self.begin_slow_start(machine)
+
+    def _list_voter_machines(self, number: int) -> list[FakeMachine]:
+        urls = {voter.peer_urls[0] for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
+        return [machine for machine in self.machines.values() if machine.identity.peer_url in urls]
 
     def list_member_names(self) -> list[str]:
         return sorted(member.name for member in self.etcd.voters)
@@ -282,6 +397,9 @@ class FakeStack(FakeCloudFormation):
         if self._find_machine(identity) is None:
             raise Retryable(f"cannot configure {identity.name}: no answer in time")
         return ""
+
+    def send_log_upload_command(self, identity: Identity, text: str) -> None:
+        raise Retryable(f"{identity.name} cannot upload its log: this fake has no log")
 
     def send_command(self, identity: Identity, text: str) -> None:
         machine = self._find_machine(identity)
@@ -314,7 +432,10 @@ class FakeStack(FakeCloudFormation):
             self._handle_trust_command(machine, text.removeprefix(machine.certificate + machine.revoked))
             return
         if text.startswith("REST\n"):
+            if self.durations.stop and not machine.stopped:
+                machine.stops_until = self.clock.now + self.durations.stop
             machine.stopped = True
+            machine.cancel_start()
             self.etcd.down |= {
                 member.id for member in self.etcd.members if identity.peer_url in member.peer_urls
             }
@@ -351,7 +472,10 @@ class FakeStack(FakeCloudFormation):
             self.etcd.versions = {fresh.leader: machine.version}
             machine.has_data = True
         machine.initial_size, machine.join_command, machine.joined_at = initial[1].count("="), text, None
-        machine.data_member_id, machine.stopped = 0, False
+        machine.data_member_id, machine.stopped, machine.started_at = 0, False, None
+        machine.cancel_start()
+        if initial[2] == "new" and restored:
+            self.begin_slow_start(machine, self._get_unpack_seconds(machine))
 
     def _handle_upload_or_wake_command(
         self, machine: FakeMachine, name: str, _: str = "", url: str = ""
@@ -361,10 +485,13 @@ class FakeStack(FakeCloudFormation):
             assert machine.stopped or "RESTORE=" not in machine.join_command, (
                 "the old cluster wakes beside a new one"
             )
-            machine.stopped, machine.join_command = False, ""
-            self.etcd.down -= {
-                member.id for member in self.etcd.members if member.name == machine.identity.name
-            }
+            was_stopped, machine.stopped, machine.join_command = machine.stopped, False, ""
+            if not machine.loads_until:
+                self.etcd.down -= {
+                    member.id for member in self.etcd.members if member.name == machine.identity.name
+                }
+            if was_stopped:
+                self.begin_slow_start(machine, max(0.0, machine.stops_until - self.clock.now))
             self.etcd.history.append(f"wake {machine.identity.name}")
             return
         revision, sends = machine.revision * machine.has_data, bool(url) and not machine.unsendable
@@ -373,7 +500,9 @@ class FakeStack(FakeCloudFormation):
         )
         if sends:
             uri = url.replace("https://", "s3://")
-            self.bucket.restorations[uri] = RestoreSnapshot(uri, "1" * 64, 1000, revision=revision)
+            size = self.bucket.snapshot_bytes or 1000
+            machine.uploads_until = self.durations.upload and self.clock.now + self.durations.upload
+            self.bucket.restorations[uri] = RestoreSnapshot(uri, "1" * 64, size, revision=revision)
             self.bucket.surveys[uri] = machine.survey
 
     def _build_status(self, identity: Identity) -> InstanceStatus:
@@ -396,7 +525,7 @@ class FakeStack(FakeCloudFormation):
             last_message = "cannot restore: no space left on device"
         key = get_instance_public_key() if self.tls else ""
         certificates = (key, machine.certificate, machine.authorities)
-        return InstanceStatus(
+        status = InstanceStatus(
             READY,
             machine.version,
             last_message,
@@ -407,21 +536,30 @@ class FakeStack(FakeCloudFormation):
             supports_drain=machine.drains,
             revision=machine.revision if machine.stopped and machine.has_data else 0,
         )
+        return self._add_slow_steps_to_status(machine, status)
 
     def _handle_trust_command(self, machine: FakeMachine, text: str) -> None:
         """Make the instance trust other certificate authorities and restart etcd, if the command has a voucher."""
         authorities, voucher, rest = text.partition("-----BEGIN VOUCHER-----")
         if voucher:
             assert rest.count("BEGIN") == rest.count("BEGIN VOUCHER"), text  # Its chain may follow.
-            member = next(
-                listed for listed in self.etcd.members if machine.identity.peer_url in listed.peer_urls
-            )
+            member = self._find_member(machine)
+            assert member
             is_any_down = any(listed.id in self.etcd.down for listed in self.etcd.members)
             assert not is_any_down, f"{member.name} restarts while another one is down"
             machine.authorities = authorities.replace("AUTHORITY", "CERTIFICATE")
-            machine.restarts_until = self.clock.now + RESTART_SECONDS
             self.etcd.down.add(member.id)
+            machine.restarts_until = 0 if self.durations.start else self.clock.now + RESTART_SECONDS
+            self.begin_slow_start(machine)
             self.etcd.history.append(f"restart {member.name}")
+            if self.durations.start:  # The real agent responds only when etcd serves again.
+                self.clock.sleep(min(self.durations.start, CONNECTION_TIMEOUT_SECONDS))
+            if self.durations.start > CONNECTION_TIMEOUT_SECONDS:
+                raise Retryable(f"cannot configure {member.name}: no answer in time")
+
+    def _find_member(self, machine: FakeMachine) -> Member | None:
+        url = machine.identity.peer_url
+        return next((member for member in self.etcd.members if url in member.peer_urls), None)
 
     def _find_machine(self, identity: Identity) -> FakeMachine | None:
         responding = (machine for machine in self.machines.values() if not machine.is_silent)
@@ -433,10 +571,15 @@ class FakeStack(FakeCloudFormation):
         Drains and restarts end when their time is up. An etcd joins if its join command lists as many members as
         the cluster has.
         """
+        self.lambda_limit.end_overdue_invocation()
         for restarting in self.machines.values():
             if restarting.draining and self.clock.now >= restarting.drained_at[-1] + DRAIN_SECONDS:
                 self.etcd.hidden.discard(restarting.draining)
                 restarting.draining = 0
+                if self.durations.start:  # The start has begun during the sleep, so the delay is negative.
+                    self.begin_slow_start(
+                        restarting, restarting.drained_at[-1] + DRAIN_SECONDS - self.clock.now
+                    )
             if 0 < restarting.restarts_until <= self.clock.now:
                 restarting.restarts_until = 0
                 self.etcd.down -= {
@@ -444,6 +587,7 @@ class FakeStack(FakeCloudFormation):
                     for listed in self.etcd.members
                     if restarting.identity.peer_url in listed.peer_urls
                 }
+        self._finish_slow_starts(self.machines.values())
         for member in self.etcd.members:
             machine = next(
                 (

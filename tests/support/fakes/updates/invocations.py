@@ -14,9 +14,8 @@ from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.crashes import Killed
+from tests.support.fakes.lambda_limit import RETRY_DELAYS_SECONDS
 
-RETRY_DELAYS_SECONDS = (60, 120)
-"""How long Lambda waits before the second and the third attempt of an event."""
 MAX_EVENT_AGE_SECONDS = 3600
 """Lambda drops an event that is older."""
 MAX_PAUSE_SECONDS = 60

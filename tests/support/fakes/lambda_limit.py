@@ -1,0 +1,63 @@
+"""End an invocation at Lambda's time limit, and repeat an unfinished event as Lambda does."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from etcd_resize.engine.services import Attributes
+from etcd_resize.errors import Refused, Unfinished
+from tests.support.fakes.clock import FakeClock
+
+MAX_INVOCATION_SECONDS = 900.0
+RETRY_DELAYS_SECONDS = (60, 120)
+"""How long Lambda waits before the second and the third attempt of an event."""
+SERVICE_TIMEOUT_SECONDS = 3600.0
+"""How long CloudFormation waits for the response of the resource ``Cluster``."""
+NO_RESPONSE_REASON = "CloudFormation did not receive a response from your Custom Resource"
+
+
+class LambdaTimeout(BaseException):
+    """Lambda has ended the invocation. No code of the function catches this, and no response is sent."""
+
+
+@dataclass
+class LambdaLimit:
+    """The time limit of the running invocation. It applies only if ``is_enforced`` is set."""
+
+    clock: FakeClock
+    is_enforced: bool = False
+    timeout_count: int = 0
+    """How many invocations Lambda has ended."""
+    _ends_at: float = math.inf
+
+    @contextmanager
+    def limit_invocation(self) -> Iterator[None]:
+        """Run the block as one invocation, and raise LambdaTimeout from the sleep that exceeds the limit."""
+        outer_end = self._ends_at
+        if self.is_enforced:
+            self._ends_at = self.clock.now + MAX_INVOCATION_SECONDS
+        try:
+            yield
+        finally:
+            self._ends_at = outer_end
+
+    def end_overdue_invocation(self) -> None:
+        """Turn the clock back to the limit and raise LambdaTimeout, if a sleep has passed the limit."""
+        if self.clock.now > self._ends_at:
+            self.clock.now, self._ends_at = self._ends_at, math.inf
+            self.timeout_count += 1
+            raise LambdaTimeout
+
+    def deliver_event(self, handle_event: Callable[[], Attributes]) -> Attributes:
+        """Attempt an event up to three times. Raises Refused after CloudFormation's timeout if none has responded."""
+        sent_at = self.clock.now
+        for delay in (0, *RETRY_DELAYS_SECONDS):
+            if delay:
+                self.clock.sleep(delay)
+            with suppress(Unfinished, LambdaTimeout), self.limit_invocation():
+                return handle_event()
+        self.clock.sleep(sent_at + SERVICE_TIMEOUT_SECONDS - self.clock.now)
+        raise Refused(NO_RESPONSE_REASON, remedy="")
