@@ -14,12 +14,11 @@ import pytest
 from playground.client.account import CAPABILITIES, PACKAGES_BUCKET
 from playground.client.local import Playground
 from playground.host import tools
-from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.load.writer import WriterTiming
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.etcd import require_etcd
-from tests.support.processes.prometheus import query_instances, run_prometheus
+from tests.support.processes.prometheus import build_instance_labels, run_prometheus
 from tests.support.stacks.filtered_vpc import FilteredVpc, create_filtered_vpc
 from tests.support.stacks.resize_steps import (
     create_and_verify,
@@ -60,17 +59,19 @@ def test_cluster_is_created_resized_restored_and_monitored_behind_its_security_g
         with world.write_in_background_and_verify(timing=WriterTiming()) as growth:
             grow_and_verify(world, desk, version, first)
 
-        with run_prometheus(vpc, tmp_path / "prometheus"):
+        with run_prometheus(
+            world,
+            tmp_path / "prometheus",
+            vpc.addresses["Prometheus"],
+            f"https://{playground_containers.gateway_address}:{playground_containers.port}",
+            vpc.build_command_prefix("Prometheus"),
+        ) as prometheus:
             assert vpc.find_open_ports() == OPEN_PORTS
             assert "ready to serve client requests" in desk.run_commands(["etcd-resize logs main-2"])
             delete_function_rule_and_follow_advice(
                 world, DocShell(world, tmp_path / "on-call").use_policy("on-call")
             )
-            wait_until(
-                lambda: query_instances(vpc, "etcd_server_has_leader == 1") == {"main-1", "main-2", "main-3"},
-                "Prometheus has scraped all members",
-                interval=SLOW_POLL_INTERVAL_SECONDS,
-            )
+            prometheus.wait_for_instances("etcd_server_has_leader == 1", build_instance_labels(world))
 
         desk.run_commands([f"{etcdctl} put key changed", f"etcd-resize restore {snapshot} --yes"])
         assert desk.run_commands([f"{etcdctl} get key --print-value-only"]) == "saved\n"
