@@ -113,6 +113,15 @@ def build_parser() -> SuggestingParser:
     return root_parser
 
 
+def _configure_standard_streams() -> None:
+    """Write each line at once, even into a pipe or a file, and use UTF-8 if the locale offers only ASCII."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(line_buffering=True)
+            if stream.encoding.lower() in {"ascii", "ansi_x3.4-1968"}:
+                stream.reconfigure(encoding="utf-8")
+
+
 def main(argv: list[str] | None = None) -> int:
     """Run ``etcd-resize`` with the arguments ``argv`` or those of this process, and return the exit status.
 
@@ -124,12 +133,7 @@ def main(argv: list[str] | None = None) -> int:
         signal.signal(signal.SIGTERM, print_notes_and_terminate)
         # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
         atexit.register(gc.freeze)
-        for stream in (sys.stdout, sys.stderr):  # Documents and keys are UTF-8 in every locale.
-            if isinstance(stream, io.TextIOWrapper) and stream.encoding.lower() in {
-                "ascii",
-                "ansi_x3.4-1968",
-            }:
-                stream.reconfigure(encoding="utf-8")
+        _configure_standard_streams()
     command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:

@@ -242,7 +242,7 @@ def create_progress_display(frame: Callable[[], Frame], console: Console, *, pla
     terminal.
     """
     if plain or not console.is_terminal:
-        return PlainView(frame, lambda line: console.file.write(f"{line}\n"))
+        return PlainView(frame, lambda line: print(line, file=console.file, flush=True))
     return Live(
         get_renderable=lambda: render_dashboard(frame(), console.size.height),
         console=console,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from rich.console import Console
@@ -137,6 +138,14 @@ def test_live_display_is_used_only_on_a_terminal(*, terminal: bool, plain: bool)
         pass
     assert "Step 2 of 6: grow 1 → 3" in output.getvalue()
     assert ("\x1b" in output.getvalue()) == (terminal and not plain)
+
+
+def test_progress_reaches_a_file_before_it_is_closed(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    with log.open("w", encoding="utf-8") as output:
+        with create_progress_display(lambda: FRAME, Console(file=output), plain=False):
+            pass
+        assert "Step 2 of 6" in log.read_text(encoding="utf-8")
 
 
 EVENT = {"request": "Create", "resource": "Custom::EtcdMember", "logical": "Member", "at": 12.5}
