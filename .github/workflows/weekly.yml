@@ -25,6 +25,11 @@ jobs:
         id: python
         with:
           python-version: "3.13" # Lambda runs this version, whereas .ci/run uses the system's.
+      - name: Install what Ubuntu needs to download and verify Debian's etcd
+        if: matrix.target == 'histories'
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes --no-install-recommends debootstrap debian-archive-keyring
       - run: make "$TARGET"
         env:
           TARGET: ${{ matrix.target }}

@@ -2,12 +2,13 @@
 
     python3 -m scripts.tools.debian FOLDER PACKAGE ...    download into FOLDER, unpack into FOLDER/root
 
-apt-get uses this machine's package sources and keys. This module uses only the standard library, because it runs
-before anything is installed.
+apt-get uses this machine's package sources and keys. On Ubuntu, it verifies Debian's packages with Debian's keyring.
+This module uses only the standard library, because it runs before anything is installed.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -17,6 +18,9 @@ from pathlib import Path
 TIMEOUT_SECONDS = 600
 # When run as root, apt-get would download as its sandbox user, who cannot write to this private folder.
 APT_GET = ("apt-get", "--quiet", "-o", "APT::Sandbox::User=root", "-o", "Acquire::Languages=none")
+OS_RELEASE = Path("/etc/os-release")
+DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+DEBOOTSTRAP = Path("/usr/sbin/debootstrap")
 
 
 class UnavailableError(Exception):
@@ -98,14 +102,37 @@ def _download_package_lists(state_dir: Path, release: str | None) -> list[str]:
 
 
 def write_sources_list(path: Path, release: str) -> None:
-    """Write a sources.list for a Debian release, with the mirrors that this machine uses for its own release."""
-    os_release = dict(line.partition("=")[::2] for line in Path("/etc/os-release").read_text().splitlines())
+    """Write a sources.list for a Debian release. A Debian machine uses the mirrors and keys of its own release."""
+    os_release = dict(line.partition("=")[::2] for line in OS_RELEASE.read_text().splitlines())
     own_release = os_release.get("VERSION_CODENAME", "").strip('"')
     if os_release.get("ID") != "debian":
-        raise UnavailableError(f"packages of Debian {release} need Debian's sources, which this system lacks")
+        path.write_text(render_foreign_sources_list(find_debian_mirror(), DEBIAN_KEYRING, release))
+        return
     fields = "$(RELEASE)|$(REPO_URI)|$(COMPONENT)|signed-by=$(SIGNED_BY) trusted=$(TRUSTED)"
     targets = run_command(["apt-get", "indextargets", "--format", fields, "Created-By: Packages"])
     path.write_text(render_sources_list(targets, own_release, release))
+
+
+def find_debian_mirror() -> str | None:
+    """Return the Debian mirror among apt's sources, or else debootstrap's default, which container machines use too."""
+    targets = run_command(["apt-get", "indextargets", "--format", "$(LABEL)|$(REPO_URI)"])
+    mirrors: list[str] = re.findall(r"(?m)^Debian\|(.+)$", targets)
+    if not mirrors and DEBOOTSTRAP.exists():
+        mirrors = re.findall(r'(?m)^DEF_MIRROR="(.+)"$', DEBOOTSTRAP.read_text(encoding="utf-8"))
+    return mirrors[0] if mirrors else None
+
+
+def render_foreign_sources_list(mirror: str | None, keyring: Path, release: str) -> str:
+    """Return a sources.list for a Debian release on another distribution, whose own keys cannot verify it.
+
+    The keyring may be one release older, as in Ubuntu 24.04, because Debian also signs with the previous release's key.
+    """
+    if not (mirror and keyring.exists()):
+        raise UnavailableError(
+            f"packages of Debian {release} need Debian's mirror and keys:"
+            " sudo apt install debootstrap debian-archive-keyring"
+        )
+    return f"deb [signed-by={keyring}] {mirror} {release} main\n"
 
 
 def render_sources_list(targets: str, own_release: str, release: str) -> str:
