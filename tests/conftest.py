@@ -8,13 +8,14 @@ import re
 import signal
 import urllib.request
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 from itertools import chain, cycle
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
@@ -50,6 +51,7 @@ SLOW_TEST_TIMEOUT_SECONDS = 1800
 computer, on which a test can take four times as long as usual."""
 USER_VARIABLES = re.compile(
     r"(AWS|ETCDCTL|ETCDUTL|PATRONI|TTY)_.*|ETCD_(?!VERSION$|RESIZE_).*|COLUMNS|LINES|COLORTERM|(NO|FORCE)_COLOR"
+    r"|PYTHONUNBUFFERED"
 )
 """The environment variables that describe the user's AWS account, etcd cluster or terminal. ``ETCD_VERSION`` and
 ``ETCD_RESIZE_*`` are this project's own."""
@@ -78,10 +80,29 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     )
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Prevent the garbage collector from repeatedly scanning all collected modules and tests."""
-    gc.freeze()
     gc.set_threshold(50_000)
+    _initialize_hypothesis()
+    result = yield
+    gc.freeze()
+    return result
+
+
+def _initialize_hypothesis() -> None:
+    """Run an empty property, so that Hypothesis registers its random generator while no object is frozen.
+
+    Hypothesis warns if the garbage collector finds no reference to that generator. Since Python 3.14, ``gc.freeze``
+    hides the dictionary that holds the reference.
+    """
+    gc.unfreeze()  # A folder's conftest.py may have imported a Lambda handler, which freezes all objects.
+
+    @given(st.none())
+    def accept(_value: None) -> None:
+        pass
+
+    accept()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:

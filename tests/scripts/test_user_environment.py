@@ -18,6 +18,7 @@ def test_programs_run_with_their_default_settings() -> None:
     session = boto3.Session()
     assert (session.available_profiles, session.region_name) == ([], None)
     assert not [name for name in os.environ if name.startswith("ETCDCTL_")]
+    assert "PYTHONUNBUFFERED" not in os.environ
     assert not Console().is_terminal
     assert not Console(force_terminal=True).is_dumb_terminal
 
@@ -30,6 +31,7 @@ def test_settings_of_the_user_are_hidden(tmp_path: Path) -> None:
         "AWS_DEFAULT_REGION": "eu-west-1",
         "ETCDCTL_ENDPOINTS": "https://127.0.0.1:1",
         "FORCE_COLOR": "1",
+        "PYTHONUNBUFFERED": "1",
         "TERM": "dumb",
     }
     test = f"{__file__}::{test_programs_run_with_their_default_settings.__name__}"

@@ -80,7 +80,7 @@ def test_systemctl_behaves_like_real_systemd(run: RunCommand) -> None:
 
     def kill_etcd(number: signal.Signals) -> None:
         pid = show_property("MainPID")
-        run("kill", f"-{number}", pid)
+        run("sh", "-c", 'kill "$0" "$1"', f"-{number}", pid)  # A minimal system has only the shell's kill.
         wait_until(lambda: show_property("MainPID") != pid, "systemd has noticed it", TIMEOUT_SECONDS)
 
     def read_joined_status() -> str:

@@ -15,6 +15,7 @@ from typing import Any
 
 from etcd_resize.errors import Retryable
 from etcd_resize.instance.agent import AgentClient, build_join_command
+from etcd_resize.instance.reachability import close_error_response
 from etcd_resize.instance.userdata import render
 from etcd_resize.model.instance_status import FAILED, READY, InstanceStatus
 from etcd_resize.model.membership import Identity
@@ -133,7 +134,10 @@ class SingleMemberInstance:
     def call_json_gateway(self, path: str, **body: str) -> Any:
         """Call etcd's JSON gateway, and return the decoded response."""
         url = f"{self.identity.client_url}/v3/{path}"
-        with urllib.request.urlopen(url, json.dumps(body).encode(), timeout=5) as response:  # noqa: S310 - http
+        with (
+            close_error_response(),
+            urllib.request.urlopen(url, json.dumps(body).encode(), timeout=5) as response,  # noqa: S310 - http
+        ):
             return json.load(response)
 
 

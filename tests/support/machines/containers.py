@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance.instance_files import JOIN_FILE
+from etcd_resize.instance.reachability import close_error_response
 from etcd_resize.instance.userdata import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
@@ -55,7 +56,10 @@ def render_single_member_user_data(spec: MemberSpec, base: bytes = b"") -> bytes
 def is_member_healthy(address: str) -> bool:
     """Return whether the member at this address reports that it is healthy."""
     try:
-        with urllib.request.urlopen(f"http://{address}:2379/health", timeout=1) as response:
+        with (
+            close_error_response(),
+            urllib.request.urlopen(f"http://{address}:2379/health", timeout=1) as response,
+        ):
             return bool(json.load(response)["health"] == "true")
     except OSError:
         return False

@@ -16,6 +16,7 @@ from typing import IO
 import pytest
 import yaml
 
+from etcd_resize.instance.reachability import close_error_response
 from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.processes.clients import require_client_program
@@ -250,7 +251,10 @@ class Node:
     def has_role(self, role: str) -> bool:
         """Return whether Patroni's REST API confirms a role: ``primary`` (with the lock), ``replica`` or ``sync``."""
         try:
-            with urllib.request.urlopen(f"http://{self._address}:8008/{role}", timeout=5):
+            with (
+                close_error_response(),
+                urllib.request.urlopen(f"http://{self._address}:8008/{role}", timeout=5),
+            ):
                 return True
         except OSError:  # The node has another role, or does not respond yet.
             return False
