@@ -40,6 +40,12 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 export PYTHON
 
+# The playground needs Linux's /proc and loopback addresses. Say so before any prerequisite is installed.
+LINUX_GOALS := $(filter demo restore-demo up test test-ci test-long test-stack faults histories,$(MAKECMDGOALS))
+ifneq ($(and $(LINUX_GOALS),$(filter-out Linux,$(shell uname -s))),)
+$(error make $(LINUX_GOALS) needs Linux, for example in a virtual machine. You can still build and deploy from this computer)
+endif
+
 # The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
 # etcd version or root for container machines. The summary lists the skipped tests, the slowest tests and the time of
 # each folder. Each target installs the tools that its tests need, so that it also works as the first command in a fresh
@@ -72,7 +78,6 @@ test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no
 
 .PHONY: test
 test: tools ## run the quick tests, with real etcd and real sam
-	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"
 
 # Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
@@ -129,7 +134,7 @@ help-all: ## list all targets in groups
 ##@ More tests
 
 .PHONY: test-ci
-test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root or validators, or is slow
+test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root, validators or another etcd, or is slow
 	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
@@ -247,7 +252,7 @@ proto: .tools/proto/stamp ## generate the protobuf code for the etcd calls that 
 ##@ Release
 
 .PHONY: lock
-lock: $(INSTALLER) ## update the pinned package versions and their hashes
+lock: .tools/uv/stamp ## update the pinned package versions and their hashes
 	@for name in $(LOCKS); do \
 		echo "lock: $$name.txt"; \
 		$(INSTALLER) pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
@@ -360,8 +365,10 @@ trees: rootfs ## an alias of rootfs
 .tools/jetcd/stamp .tools/node-etcd3/stamp: scripts/tools/client_library.sh
 	@sh scripts/tools/client_library.sh $(notdir $(@D))
 
-$(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
-	@sh scripts/tools/bootstrap.sh
+# The target is not uv itself, because `sam build` may have installed that with a Python that is too new for the tools.
+.tools/uv/stamp: scripts/tools/bootstrap.sh requirements/bootstrap.txt
+	@sh scripts/tools/bootstrap.sh tools
+	@touch $@
 
 .venv/stamp: requirements/dev.txt
 .tools/sam/stamp: requirements/sam.txt scripts/etcd-resize.sh scripts/sam.sh
@@ -389,7 +396,7 @@ INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
 STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients system $(OLDER_PATRONIS))
-$(STAMPS): requirements/build.txt | $(INSTALLER)
+$(STAMPS): requirements/build.txt | .tools/uv/stamp
 	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)
 	@$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
@@ -399,18 +406,18 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@test $(@D) != .tools/sam || for name in etcd-resize sam; do install -m 755 scripts/$$name.sh .tools/sam/bin/$$name; done
 	@touch $@
 
-.tools/etcd/stamp: scripts/tools/etcd.py playground/host/tools.py requirements/go.txt | $(INSTALLER)
+.tools/etcd/stamp: scripts/tools/etcd.py playground/host/tools.py requirements/go.txt | .tools/uv/stamp
 	@echo "tools: $(PROGRESS)etcd"
 	@$(ETCD) default
 	@touch $@
 
-.tools/ignition/stamp .tools/podman/stamp .tools/prometheus/stamp: scripts/tools/validators.py scripts/tools/debian.py | $(INSTALLER)
+.tools/ignition/stamp .tools/podman/stamp .tools/prometheus/stamp: scripts/tools/validators.py scripts/tools/debian.py | .tools/uv/stamp
 	@echo "tools: $(@D) from Debian packages"
 	@$$(cat .tools/python) -m scripts.tools.validators $(notdir $(@D))
 	@touch $@
 
 # Lambda runs Python 3.13, regardless of the local version.
-.tools/runtime/stamp: requirements/runtime.txt | $(INSTALLER)
+.tools/runtime/stamp: requirements/runtime.txt | .tools/uv/stamp
 	@echo "tools: $(@D) from $<"
 	@$(INSTALLER) pip install --quiet --require-hashes --only-binary :all: --target $(@D)/packages --upgrade \
 		--python-version 3.13 --python-platform "$$(uname -m)-manylinux_2_34" --requirements $<

@@ -1,13 +1,20 @@
 #!/bin/sh
 # Puts uv, which installs everything else, into .tools/uv. It comes from PyPI, and pip checks its hash.
-# The Makefile runs this script, and so does `sam build` if it finds no uv.
 #
-# The script takes the first Python of 3.11 or newer, and writes its path into .tools/python. It prefers the system's,
-# because distributions build it with optimizations that a Python from pyenv lacks. To choose another one, set
-# PYTHON. If this Python has no pip, the script unpacks Debian's or Ubuntu's package of pip into .tools, and does not
-# install it. So the script needs no root, and installs nothing outside .tools.
+#     bootstrap.sh tools    for the Makefile, which needs a Python for which the locks in requirements have wheels
+#     bootstrap.sh          for `sam build`, which installs only Lambda's packages, and so works with a newer Python too
+#
+# The script writes the path of the Python that it has chosen into .tools/python. It prefers the system's, because
+# distributions build it with optimizations that a Python from pyenv lacks. To choose another one, set PYTHON. If this
+# Python has no pip, the script unpacks Debian's or Ubuntu's package of pip into .tools, and does not install it. So the
+# script needs no root, and installs nothing outside .tools.
 set -eu
 cd "$(dirname "$0")/../.."
+
+# The locks have wheels for these versions of CPython. Any other Python would need compilers for C and Rust.
+VERSIONS_WITH_WHEELS="3.14 3.13 3.12 3.11"
+NEWEST_VERSION=${VERSIONS_WITH_WHEELS%% *}
+OLDEST_VERSION=${VERSIONS_WITH_WHEELS##* }
 
 say() { echo "bootstrap: $*"; }
 
@@ -16,18 +23,44 @@ fail() {
     exit 1
 }
 
-# Prints the absolute path of the first Python that is new enough. For the Python of a virtual environment, this is the
-# Python that created the environment, because .tools/sam can be on the PATH.
+# Succeeds if the locks have wheels for the Python $1. PyPy and free-threaded builds need wheels of their own.
+has_wheels() {
+    "$1" -c 'import sys
+is_standard = sys.implementation.name == "cpython" and "t" not in sys.abiflags
+sys.exit(not (is_standard and "%d.%d" % sys.version_info[:2] in sys.argv[1].split()))' "$VERSIONS_WITH_WHEELS" 2>/dev/null
+}
+
+# Succeeds if the Python $1 can run this project's scripts.
+is_new_enough() {
+    "$1" -c 'import sys; sys.exit(sys.version_info < tuple(map(int, sys.argv[1].split("."))))' "$OLDEST_VERSION" 2>/dev/null
+}
+
+# Prints the first installed Python that the function $1 accepts.
 find_python() {
-    print_path='import os, sys; sys.exit(1) if sys.version_info < (3, 11) else print(os.path.abspath(sys._base_executable))'
-    for candidate in ${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}; do
-        "$candidate" -c "$print_path" 2>/dev/null && return
+    for version in 3 $VERSIONS_WITH_WHEELS; do
+        for candidate in "/usr/bin/python$version" "python$version"; do
+            "$1" "$candidate" && echo "$candidate" && return
+        done
     done
     return 1
 }
 
-python=$(find_python) ||
-    fail "found no Python 3.11 or newer. Install one, or name it: make PYTHON=/path/to/python3 tools"
+advice="Install Python $NEWEST_VERSION with your package manager (sudo apt install python$NEWEST_VERSION), or with uv, pyenv or conda."
+if [ -n "${PYTHON:-}" ]; then
+    python=$PYTHON
+    is_new_enough "$python" || fail "PYTHON=$python is not a working Python $OLDEST_VERSION or newer. $advice"
+    has_wheels "$python" ||
+        say "some tools may have no wheels for $python. If their installation fails, run make clean, and omit PYTHON."
+elif [ "${1:-}" = tools ]; then
+    python=$(find_python has_wheels) ||
+        fail "the pinned tools need a Python from $OLDEST_VERSION to $NEWEST_VERSION, and none was found.
+$advice
+Then run make again. If python$NEWEST_VERSION is not on the PATH, add PYTHON=/path/to/python$NEWEST_VERSION."
+else
+    python=$(find_python is_new_enough) || fail "found no Python $OLDEST_VERSION or newer. $advice"
+fi
+# Replace the Python of a virtual environment with the one that created it, because .tools/sam can be on the PATH.
+python=$("$python" -c 'import os, sys; print(os.path.abspath(sys._base_executable))')
 say "Python $("$python" -c 'import platform; print(platform.python_version())') at $python"
 
 mkdir -p .tools/uv/bin
@@ -53,7 +86,6 @@ say "fetching uv"
 "$with_pip" -m pip install --quiet --disable-pip-version-check --no-input --require-hashes \
     --requirement requirements/bootstrap.txt --target "$scratch/uv"
 "$scratch/uv/bin/uv" --version >/dev/null
-touch "$scratch/uv/bin/uv"
 echo "$python" >"$scratch/python"
 # Rename the files into place, so that a parallel build never finds one half written.
 mv -f "$scratch/python" .tools/python
