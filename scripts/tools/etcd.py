@@ -52,7 +52,8 @@ def ensure_go_installed() -> Path:
 def run_go_build(module: Path, *arguments: str) -> None:
     """Build packages of a Go module, always with the same options so that Go's build cache is reused."""
     environment = {**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0", "GOWORK": "off"}
-    options = ["-mod=readonly", "-trimpath", "-buildvcs=false"]
+    # Stripping the symbols halves etcd's archive, which each stack uploads and each machine unpacks.
+    options = ["-mod=readonly", "-trimpath", "-buildvcs=false", "-ldflags=-s -w"]
     run_command(
         [ensure_go_installed(), "build", *options, *arguments], module, environment, BUILD_TIMEOUT_SECONDS
     )

@@ -131,6 +131,7 @@ def test_unsupported_layout_is_refused_before_any_instance_exists(
     assert refusal.endswith("#migrate-through-a-snapshot")
 
 
+@pytest.mark.ci
 def test_closed_peer_port_is_refused(prepare: Prepare, addresses: list[str]) -> None:
     stack = prepare(replace(PERCONA, options={"listen-peer-urls": f"http://{addresses[0]}:2382"}))
     assert "--listen-peer-urls" in stack.read_refusal()
@@ -176,6 +177,7 @@ def test_intermediate_ca_and_its_revocations_apply_without_client_cert_auth(
         assert old.try_etcdctl("get", "key", "--command-timeout=1s", endpoints=new_urls).returncode, name
 
 
+@pytest.mark.ci
 def test_leaving_stack_removes_only_its_own_alarm_and_keys(prepare: Prepare) -> None:
     stack = prepare(PERCONA)
     stack.resize(1)

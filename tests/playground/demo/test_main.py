@@ -115,6 +115,7 @@ def test_an_upgrade_prints_its_path_or_why_there_is_none(tmp_path: Path) -> None
         choose_upgrade_versions(playground, console)
 
 
+@pytest.mark.ci
 @pytest.mark.integration
 def test_a_process_machine_without_an_archive_runs_the_etcd_of_its_image(tmp_path: Path) -> None:
     expected = {

@@ -50,6 +50,7 @@ exec {curl} "$@"
 """A curl that changes some bytes of each upload."""
 
 
+@pytest.mark.ci
 def test_repair_recovers_a_lost_quorum_with_its_data(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -80,6 +81,7 @@ def test_repair_recovers_a_lost_quorum_with_its_data(
     assert world.list_member_names() == ["majority-1", "majority-2", "majority-3"]
 
 
+@pytest.mark.ci
 def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -26,10 +26,14 @@ ETCD_VERSION_PARAMS = [
 
 
 def require_etcd(version: str = "default") -> Path:
-    """Return the path of this etcd version, or skip the test if it is not installed."""
+    """Return the path of this etcd version. If it is not installed, skip the test, or fail it in CI."""
     try:
         return tools.find_etcd(version)
     except tools.ToolMissing as reason:
+        if os.environ.get("CI"):
+            pytest.fail(
+                f"{reason}. A test that needs another etcd than the default needs the mark ci or long."
+            )
         pytest.skip(str(reason))
 
 
