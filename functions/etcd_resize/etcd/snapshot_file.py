@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -46,6 +47,19 @@ _TOMBSTONE = b"t"
 _COMPACTION_KEYS = b"finishedCompactRev", b"scheduledCompactRev"
 _CHUNK_BYTES = 1024 * 1024
 _AUTH_ENABLED = b"\1"
+_ARCHIVE_FORMATS = (
+    (rb"\x1f\x8b\x08", "a gzip file", "gzip -dc FILE > unpacked.db"),
+    # pzstd begins its output with a skippable frame.
+    (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", "a zstd file", "zstd -dc FILE > unpacked.db"),
+    (rb"PK\x03\x04", "a zip archive", "unzip FILE"),
+    (rb"(?s).{257}ustar", "a tar archive", "tar -xf FILE"),
+)
+"""The signature in the first sector, the description and the unpacking command of each format of backup tools."""
+_DATABASE_FILE_REMEDY = (
+    "only if it was copied from a stopped member, download it, run openssl dgst -sha256 -binary FILE >> FILE, and"
+    " upload the result. It lacks the writes that this member had not applied. A checksum would hide that a copy from"
+    " a running member is inconsistent, so save such a member with etcdctl snapshot save instead"
+)
 
 
 class Checksum:
@@ -116,20 +130,56 @@ class SnapshotMetadata:
     """The members of the cluster that the snapshot was taken from, as ``name@host``."""
 
 
+def recognize_other_backup_format(read: ReadAt, size: int) -> Refused | None:
+    """Return a refusal that says how to make a snapshot of an archive or a member's database file, or else None.
+
+    A database file must have all pages that its header counts, because a new checksum would hide a truncation.
+    """
+    first_sector = read(0, _SECTOR_BYTES) if size else b""
+    for signature, description, command in _ARCHIVE_FORMATS:
+        if re.match(signature, first_sector):
+            return Refused(
+                f"it looks like {description}, and not like a snapshot",
+                f"download it, run {command}, and upload the snapshot that it contains",
+            )
+    if size % _SECTOR_BYTES:
+        return None
+    try:
+        _open_complete_database(read, size)
+    except Refused:
+        return None
+    return Refused(
+        "it looks like a member's database file (member/snap/db), which lacks the checksum of a snapshot",
+        _DATABASE_FILE_REMEDY,
+    )
+
+
+def open_snapshot(read: ReadAt, size: int) -> Database:
+    """Open the database in a file of ``size`` bytes. Raise Refused if its headers are not those of a whole snapshot."""
+    if refusal := recognize_other_backup_format(read, size):
+        raise refusal
+    if not is_valid_size(size):
+        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes", _CHOOSE_ANOTHER_REMEDY)
+    return _open_complete_database(read, size - DIGEST_BYTES)
+
+
+def _open_complete_database(read: ReadAt, size: int) -> Database:
+    """Open the database in the first ``size`` bytes. Raise Refused unless it has all its pages and etcd's buckets."""
+    # The root page of a truncated file can lie beyond its end, and S3 rejects such a range.
+    database = Database(lambda offset, length: read(offset, length) if offset < size else b"")
+    if (expected_size := database.page_count * database.page_size) > size:
+        raise Refused(f"it is incomplete: it has {size} of {expected_size} bytes", _CHOOSE_ANOTHER_REMEDY)
+    if _REQUIRED_BUCKETS - set(database.buckets):
+        raise Refused("it is a database of another program", _CHOOSE_ANOTHER_REMEDY)
+    return database
+
+
 def read_snapshot_metadata(read: ReadAt, size: int) -> SnapshotMetadata:
     """Read the metadata of a snapshot. Raise Refused if the file of ``size`` bytes is not an etcd snapshot.
 
     This reads only small parts of the file. Use ``verify_stream`` to verify the whole file.
     """
-    if not is_valid_size(size):
-        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes", _CHOOSE_ANOTHER_REMEDY)
-    database = Database(read)
-    if (expected_size := database.page_count * database.page_size) > size - DIGEST_BYTES:
-        raise Refused(
-            f"it is incomplete: it has {size - DIGEST_BYTES} of {expected_size} bytes", _CHOOSE_ANOTHER_REMEDY
-        )
-    if _REQUIRED_BUCKETS - set(database.buckets):
-        raise Refused("it is a database of another program", _CHOOSE_ANOTHER_REMEDY)
+    database = open_snapshot(read, size)
     version = {entry.key: entry.value for entry in database.iter_entries(b"meta")}.get(b"storageVersion", b"")
     users = {
         entry.key.decode(errors="replace"): _decode_protobuf_fields(entry.value)

@@ -206,7 +206,10 @@ def _verify_checksum(path: Path, limits: Limits) -> None:
             for _ in snapshot_file.verify_stream(iter(partial(file.read, check_memory.MEGABYTE), b"")):
                 limits.check_deadline()
         except Retryable as error:
-            raise BadSnapshot(error.problem.text) from error
+            refusal = snapshot_file.recognize_other_backup_format(
+                lambda offset, length: os.pread(file.fileno(), length, offset), file.tell()
+            )
+            raise BadSnapshot((refusal or error).problem.text) from error
 
 
 def _verify_structure(path: Path, etcdutl: Path, limits: Limits) -> None:

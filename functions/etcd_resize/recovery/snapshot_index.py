@@ -87,6 +87,9 @@ def download_and_index_snapshot(
             snapshot_file.read_snapshot_metadata(read, file.tell())
             index = SnapshotIndex(read, prefix)
         except Retryable as error:
+            file.flush()
+            if refusal := snapshot_file.recognize_other_backup_format(read, file.tell()):
+                raise refusal.with_context(f"cannot restore keys from {source}") from error
             raise Refused(f"{source} is damaged, or not a snapshot of etcd", "choose another one") from error
         except OSError as error:
             raise Refused(f"cannot read {source}: {error.strerror}", "choose another snapshot") from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gzip
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -128,14 +129,24 @@ def test_check_that_could_not_run_does_not_call_the_snapshot_bad(
     )
 
 
-def test_wrong_checksum_is_reported_without_downloading_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        (bytes(544), "the snapshot is incomplete or damaged: the sha256 of its 544 bytes is wrong"),
+        (gzip.compress(bytes(544)), "it looks like a gzip file"),
+    ],
+    ids=["damaged", "compressed"],
+)
+def test_wrong_checksum_is_reported_without_downloading_etcd(
+    monkeypatch: pytest.MonkeyPatch, content: bytes, reason: str
+) -> None:
     world = FakeStack()
     world.create_cluster(1)
     world.bucket.stored["etcd"] = StoredSnapshot("s3://b/etcd/snapshots/1.db", 1, "9.9.9", MEMBER_CONTENTS)
-    monkeypatch.setattr(world.bucket, "download_snapshot", lambda _, path: Path(path).write_bytes(bytes(544)))
-    with pytest.raises(Refused, match="the sha256 of its 544 bytes is wrong"):
+    monkeypatch.setattr(world.bucket, "download_snapshot", lambda _, path: Path(path).write_bytes(content))
+    with pytest.raises(Refused, match=reason):
         verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
-    assert world.bucket.checks[STATE_PREFIX].problem.startswith("the snapshot is incomplete or damaged")
+    assert world.bucket.checks[STATE_PREFIX].problem.startswith(reason)
 
 
 def test_lower_revision_is_reported_before_last_good_snapshot_expires(

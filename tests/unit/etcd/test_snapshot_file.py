@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import gzip
+import re
+import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
+from etcd_resize.recovery.snapshot_index import download_and_index_snapshot
 from tests.support.fakes.snapshots import PAGE_BYTES, build_snapshot
 
 
@@ -51,6 +58,14 @@ def test_truncated_stream_is_detected(size: int) -> None:
     [
         (build_snapshot()[:-1], "it is incomplete"),
         (build_snapshot()[: 3 * PAGE_BYTES + 32], "it is incomplete: it has 12288 of 16384 bytes"),
+        (build_snapshot()[: 3 * PAGE_BYTES], "it is incomplete"),
+        (build_snapshot()[: 4 * PAGE_BYTES - 512], "it is incomplete"),
+        (build_snapshot((b"users", b"orders"))[:-32], "or not a snapshot"),
+        (
+            build_snapshot()[:-32] + bytes(PAGE_BYTES),
+            "database file .* only if it was copied from a stopped member",
+        ),
+        (gzip.compress(build_snapshot(), mtime=0).ljust(PAGE_BYTES + 32, b"\0"), "it looks like a gzip file"),
         (b"", "it is incomplete"),
         (b"\0" * (4 * PAGE_BYTES + 32), "it is not a snapshot of etcd"),
         (build_snapshot((b"users", b"orders")), "a database of another program"),
@@ -68,3 +83,35 @@ def test_damaged_meta_page_falls_back_to_second_one() -> None:
     damaged[PAGE_BYTES + 20] ^= 1
     with pytest.raises(Refused, match="it is not a snapshot of etcd"):
         read_storage_version(bytes(damaged))
+
+
+@pytest.mark.parametrize(
+    ("description", "tool", "backup_command"),
+    [
+        ("a gzip file", "gzip", ["gzip", "-c"]),
+        ("a zstd file", "zstd", ["zstd", "-c"]),
+        ("a zip archive", "unzip", [sys.executable, "-m", "zipfile", "-c", "/dev/stdout"]),
+        ("a tar archive", "tar", ["tar", "-cf", "-"]),
+        ("a member's database file", "openssl", ["head", "-c", "-32"]),
+    ],
+)
+def test_printed_command_makes_a_snapshot_of_an_intact_backup(
+    description: str, tool: str, backup_command: list[str], tmp_path: Path
+) -> None:
+    if not shutil.which(tool):
+        pytest.skip(f"{tool} is not installed")
+    original = tmp_path / "original.db"
+    original.write_bytes(build_snapshot())
+    backup = subprocess.check_output([*backup_command, original.name], cwd=tmp_path)
+    original.unlink()
+    with pytest.raises(Refused, match=f"^it looks like {description}") as refusal:
+        read_storage_version(backup)
+    assert not re.search("damaged|incomplete", str(refusal.value))
+    with pytest.raises(Refused) as prefix_refusal, download_and_index_snapshot([backup], b"/", "FILE"):
+        pass
+    assert str(prefix_refusal.value) == f"cannot restore keys from FILE: {refusal.value}"
+
+    (tmp_path / "FILE").write_bytes(backup)
+    (command,) = re.findall(", run (.+?), and upload", str(refusal.value))
+    subprocess.run(["sh", "-c", command], cwd=tmp_path, check=True)
+    assert build_snapshot() in [path.read_bytes() for path in tmp_path.iterdir()]
