@@ -11,8 +11,10 @@ import hashlib
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from typing import TYPE_CHECKING, cast
 
 from cryptography import x509
@@ -24,6 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.pem import extract_blocks, normalize_blocks
+from etcd_resize.planning.ca_constraints import CaConstraints
 from etcd_resize.planning.clients import MAX_REVOKED_CERTIFICATES
 
 if TYPE_CHECKING:
@@ -47,6 +50,10 @@ PROBE_VALIDITY = timedelta(minutes=15)
 """The validity of the certificate with which the peer ports of an existing cluster are probed."""
 CRL_LABEL = "X509 CRL"
 MAX_SERIAL_NUMBER = 2**159 - 1
+MEMBER_KEY_USAGES = {
+    "serverAuth": ExtendedKeyUsageOID.SERVER_AUTH,
+    "clientAuth": ExtendedKeyUsageOID.CLIENT_AUTH,
+}
 FUNCTION_SUBJECT = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "etcd-resize")])
 """The subject of the function's certificate. If authentication is enabled, etcd uses the common name as the user
 name."""
@@ -120,7 +127,8 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
     if not isinstance(certificate, str) or not isinstance(key, str):
         raise InvalidRequest("it must be JSON with the strings certificate and key")
     try:
-        bundle, private_key = _parse_certificates(certificate), _parse_private_key(key)
+        private_key = _parse_private_key(key)
+        bundle = _parse_ca_file(certificate, private_key)
         owners = [candidate for candidate in bundle if candidate.public_key() == private_key.public_key()]
         signer = _choose_signing_certificate(owners or bundle)
     except (ValueError, TypeError, UnsupportedAlgorithm) as problem:
@@ -133,14 +141,28 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
     bundle.sort(key=lambda candidate: (candidate == signer, _rank_by_expiry(candidate)), reverse=True)
     encoded_bundle = "".join(map(_encode_certificate_pem, bundle))
     revoked = parse_revoked_serials(crl, encoded_bundle)
+    intermediates = takewhile(lambda ca: ca.issuer != ca.subject, _list_chain(signer, bundle))
     # etcd compares each presented certificate with the list by serial number alone, whichever CA has issued it.
-    chain = (ca for ca in _list_intermediates(signer, bundle) if f"{ca.serial_number:x}" not in revoked)
+    chain = (ca for ca in intermediates if f"{ca.serial_number:x}" not in revoked)
     return CaKeyPair(
         encoded_bundle,
         _encode_private_key_pem(private_key),
         "".join(map(_encode_certificate_pem, chain)),
         normalize_blocks(str(crl), CRL_LABEL),
     )
+
+
+def _parse_ca_file(text: str, key: PrivateKeyTypes) -> list[x509.Certificate]:
+    """Parse the certificates that the members will trust. Raise ValueError like ``_parse_certificates``.
+
+    The label ``TRUSTED CERTIFICATE`` counts only in a file that has no other certificate for the key. Release 0.13
+    has accepted such a file, and a stack that has joined a cluster reads it again for each event.
+    """
+    with suppress(ValueError):
+        bundle = _parse_certificates(text)
+        if any(certificate.public_key() == key.public_key() for certificate in bundle):
+            return bundle
+    return _parse_certificates(text.replace("TRUSTED CERTIFICATE-----", "CERTIFICATE-----"))
 
 
 def _parse_certificates(text: str) -> list[x509.Certificate]:
@@ -179,13 +201,11 @@ def _rank_by_expiry(certificate: x509.Certificate) -> tuple[datetime, bytes]:
     return certificate.not_valid_after_utc, certificate.signature
 
 
-def _list_intermediates(
-    first: x509.Certificate, bundle: Sequence[x509.Certificate]
-) -> list[x509.Certificate]:
-    """Return ``first`` and its issuers in ``bundle`` in the order of the chain, without the root."""
+def _list_chain(first: x509.Certificate, bundle: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return ``first`` and its issuers in ``bundle`` in the order of the chain."""
     chain: list[x509.Certificate] = []
     current: x509.Certificate | None = first
-    while current and current.issuer != current.subject and current not in chain:
+    while current and current not in chain:
         chain.append(current)
         current = next((issuer for issuer in bundle if _has_signed(issuer, chain[-1])), None)
     return chain
@@ -230,6 +250,53 @@ def find_missing_strict_extensions(certificate: str) -> list[str]:
     return [name for name, is_present in present.items() if not is_present]
 
 
+def read_chain_constraints(authority: CaKeyPair) -> list[list[CaConstraints]]:
+    """Return the constraints of the signing CA and of each CA above it. A renewed CA has several certificates.
+
+    The result ends at a CA that has several issuers, because a verifier could follow any of them.
+    """
+    bundle, chain = _parse_certificates(authority.certificate), []
+    for certificate in _list_chain(bundle[0], bundle):
+        alternatives = [candidate for candidate in bundle if candidate.subject == certificate.subject]
+        try:
+            chain.append([*map(_parse_constraints, alternatives)])
+        except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+            break  # The verifiers accept some extensions that this library cannot parse.
+        if any(alternative.issuer != certificate.issuer for alternative in alternatives):
+            break
+    return chain
+
+
+def _parse_constraints(certificate: x509.Certificate) -> CaConstraints:
+    """Parse the extensions that limit what a CA may sign."""
+    extensions = {type(extension.value): extension.value for extension in certificate.extensions}
+    key_usage, name_constraints = extensions.get(x509.KeyUsage), extensions.get(x509.NameConstraints)
+    permitted = (name_constraints and name_constraints.permitted_subtrees) or []
+    excluded = (name_constraints and name_constraints.excluded_subtrees) or []
+    any_usage = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
+    usages = set(extensions.get(x509.ExtendedKeyUsage) or [any_usage])
+    return CaConstraints(
+        subject=certificate.subject.rfc4514_string(),
+        may_sign_certificates=key_usage is None or key_usage.key_cert_sign,
+        missing_extended_usages=tuple(
+            name for name, usage in MEMBER_KEY_USAGES.items() if usages.isdisjoint({usage, any_usage})
+        ),
+        permitted_domains=tuple(name.value for name in permitted if isinstance(name, x509.DNSName)),
+        excluded_domains=tuple(name.value for name in excluded if isinstance(name, x509.DNSName)),
+        permitted_subjects=tuple(
+            name.value.rfc4514_string() for name in permitted if isinstance(name, x509.DirectoryName)
+        ),
+        networks=tuple(
+            str(name.value) for name in (*permitted, *excluded) if isinstance(name, x509.IPAddress)
+        ),
+    )
+
+
+def list_member_dns_names(identity: Identity, domain: str) -> list[str]:
+    """Return the DNS names in a member's certificate, which ``issue_member_certificate`` explains."""
+    return [*dict.fromkeys((identity.name, identity.cluster, *identity.build_dns_names(domain), "localhost"))]
+
+
 def issue_member_certificate(
     authority: CaKeyPair, identity: Identity, public_key: str, now: float, domain: str = ""
 ) -> SignedCertificate:
@@ -242,13 +309,12 @@ def issue_member_certificate(
     ``domain``, which etcdctl verifies after it has discovered the member through SRV records, and localhost, where
     etcd connects to itself.
     """
-    names = dict.fromkeys((identity.name, identity.cluster, *identity.build_dns_names(domain), "localhost"))
     addresses = dict.fromkeys((identity.address, "127.0.0.1"))
     alternative_names = [
-        *(x509.DNSName(name) for name in names),
+        *(x509.DNSName(name) for name in list_member_dns_names(identity, domain)),
         *(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses),
     ]
-    key_usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    key_usages = [*MEMBER_KEY_USAGES.values()]
     try:
         key = serialization.load_pem_public_key(public_key.encode())
     except ValueError as problem:

@@ -11,14 +11,23 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from etcd_resize.certificates import importing
-from etcd_resize.certificates.authority import CertificateAuthority
+from etcd_resize.certificates.authority import (
+    CA_DOCUMENT,
+    OWN_CA_HELP,
+    CertificateAuthority,
+    deserialize_ca,
+    parse_ca_document,
+)
+from etcd_resize.certificates.lazy_import import pki
 from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import State
 from etcd_resize.model.versions import parse_release_number
+from etcd_resize.planning.ca_constraints import find_constraint_violation
 
 _FIRST_RELEASE_WITH_IMPORT = (0, 8)
 
@@ -52,6 +61,7 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
             f"set TlsAuthorities={','.join(map(str, state.authorities))}",
         )
     if not state.members:
+        _check_constraints_of_new_authority(stack)
         return
     before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
     _check_location_change(before, after, is_restored=bool(stack.settings.restore_from))
@@ -66,6 +76,31 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
         tls = replace(tls, adopted_ca_location=after["ExistingTlsBucketKey"])
         stack.authority = CertificateAuthority(services.key_store, services.clock, stack.cluster, tls)
         _check_members_use_authority(stack, state, stack.authority, tls.adopted_ca_location)
+
+
+def _check_constraints_of_new_authority(stack: ManagedStack) -> None:
+    """Raise Refused if a new cluster would import a CA of the user whose constraints rule out its certificates.
+
+    A CA that is stored, exported or adopted has served a cluster. It is never refused, because that could block a
+    recovery.
+    """
+    authority, cluster = stack.authority, stack.cluster
+    if not (authority and (location := authority.tls_settings.inherited_ca_location)):
+        return
+    key_store = authority.key_store
+    if key_store.read_pki_object(cluster, CA_DOCUMENT) or not importing.inherits_user_authority(authority):
+        return
+    document = parse_ca_document(location, key_store.read_object_from_other_bucket(location))
+    chain = pki.read_chain_constraints(deserialize_ca(location, document))
+    for number in range(1, stack.settings.size + 1):
+        identity = Identity(cluster, f"{cluster}-{number}", address="")
+        dns_names = pki.list_member_dns_names(identity, stack.settings.domain)
+        if violation := find_constraint_violation(chain, dns_names, pki.build_peer_common_name(cluster)):
+            raise Refused(
+                f"the certificate authority at {location} cannot issue the members' certificates: {violation}",
+                "upload a CA without this constraint, or clear ExistingTlsBucketKey to let the stack create its own."
+                f" See {OWN_CA_HELP}",
+            )
 
 
 def _check_location_change(before: Mapping[str, str], after: Mapping[str, str], *, is_restored: bool) -> None:

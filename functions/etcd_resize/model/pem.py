@@ -15,8 +15,9 @@ def extract_blocks(text: str, label: str = CERTIFICATE_LABEL) -> list[str]:
     """Return the distinct blocks that have this label, in their order and in the strict encoding of RFC 7468.
 
     All other text is dropped. That includes a block which is incomplete, or which has other characters than base64.
+    It also includes OpenSSL's ``TRUSTED CERTIFICATE``, whose trust settings etcd could not enforce.
     """
-    boundary = f"(?:X509 |TRUSTED )?{label}-----"  # OpenSSL also writes certificates under these labels.
+    boundary = f"(?:X509 )?{label}-----"  # Old versions of OpenSSL write certificates under the longer label.
     blocks = []
     for body in re.findall(rf"-----BEGIN {boundary}([A-Za-z0-9+/=\s]+)-----END {boundary}", text):
         lines = re.findall(".{1,64}", "".join(body.split()))

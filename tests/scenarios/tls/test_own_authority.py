@@ -1,24 +1,27 @@
-"""Test that the form in which a user has saved the files of a CA changes nothing."""
+"""Test which CAs of a user are refused, and that the form in which their files are saved changes nothing."""
 
 from __future__ import annotations
 
 import json
 import re
+import subprocess
 import textwrap
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from etcd_resize.certificates import pki
-from etcd_resize.errors import InvalidRequest
+from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.model.instance_status import InstanceStatus
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.certificates import YEAR_SECONDS, invoke_action, parse_certificate
 from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.company_authorities import COMPANY_CAS
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.stack import FakeStack, get_instance_public_key
 
@@ -146,3 +149,65 @@ def test_update_cleans_the_files_of_release_0_12_and_ends_its_rotation_without_a
     assert (world.stack().state.ca_rotation_pending, count_restarts(world)) == (False, 0)
     assert keys["etcd/client/client-key.pem"] == client_key
     assert_only_certificates_are_passed_on(world)
+
+
+def add_trust_settings(certificate: str, options: str) -> str:
+    return subprocess.check_output(["openssl", "x509", *options.split()], input=certificate, text=True)
+
+
+@pytest.mark.parametrize("options", ["-trustout", "-addtrust serverAuth"])
+def test_trusted_certificate_that_release_0_12_has_stored_is_ignored(options: str) -> None:
+    saved = BUNDLE + add_trust_settings(pki.create_ca("root", NOW).certificate, options)
+    world = create_cluster(saved)
+    keys = world.bucket.key_store
+    for name in ("etcd/pki/authority", "etcd/pki/function"):
+        keys[name] = keys[name].replace(json.dumps(BUNDLE).encode(), json.dumps(saved).encode())
+    world.resize(3, TimeoutSeconds="700")
+    assert count_restarts(world) == 0
+    assert_only_certificates_are_passed_on(world)
+
+
+def test_signing_ca_can_have_the_label_of_a_trusted_certificate() -> None:
+    assert pki.load_ca(add_trust_settings(CA.certificate, "-trustout"), CA.key) == CA
+
+
+def upload_ca(authority: pki.CaKeyPair, *, is_export: bool = False) -> FakeBucket:
+    record = {"certificate": authority.certificate, "key": authority.key}
+    document = {**record, "authorities": {"1": record}, "trusted": [1]} if is_export else record
+    return FakeBucket(key_store={"theirs/ca": json.dumps(document).encode()})
+
+
+def validate_settings(bucket: FakeBucket, existing: dict[str, str] | None = None) -> None:
+    """Send the first event of a new stack with two members, which precedes the launch of any instance."""
+    settings = {
+        "Tls": "on",
+        "ExistingTlsBucketKey": "theirs/ca",
+        "ClusterSize": "2",
+        "Domain": "etcd.internal",
+    }
+    FakeStack(clock=FakeClock(now=NOW), settings=settings, bucket=bucket, existing=existing or {})
+
+
+@pytest.mark.parametrize("case", COMPANY_CAS)
+def test_ca_is_refused_if_its_constraints_rule_out_the_members(case: str, tmp_path: Path) -> None:
+    bucket, refusal = upload_ca(COMPANY_CAS[case].create(tmp_path)), COMPANY_CAS[case].refusal
+    if refusal:
+        with pytest.raises(Refused, match=f"cannot issue the members' certificates.*{refusal}"):
+            validate_settings(bucket)
+    else:
+        validate_settings(bucket)
+    assert ("etcd/pki/authority" in bucket.key_store) == (not refusal)
+
+
+@pytest.mark.parametrize("origin", ["stored", "exported", "adopted"])
+def test_constraints_of_a_ca_that_has_served_a_cluster_are_not_checked(origin: str, tmp_path: Path) -> None:
+    bucket = upload_ca(COMPANY_CAS["one domain"].create(tmp_path), is_export=origin == "exported")
+    if origin == "stored":
+        bucket.key_store["etcd/pki/authority"] = bucket.key_store["theirs/ca"]
+    validate_settings(bucket, {"m1": "10.9.0.1"} if origin == "adopted" else None)
+    assert bucket.kept_settings
+
+
+def test_constraints_of_an_unrelated_ca_in_the_file_are_ignored(tmp_path: Path) -> None:
+    world = create_cluster(COMPANY_CAS["one domain"].create(tmp_path).certificate + CA.certificate)
+    assert len(world.list_member_names()) == 3
