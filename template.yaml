@@ -303,7 +303,8 @@ Parameters:
       must be a whole release like 3.6.17, and not 3.6 or latest. It can have its sha256, like 3.7.5#sha256=<64
       hexadecimal digits>. Or it is distribution
     Description: >-
-      The release of etcd, like 3.6.17. If this is empty, a new cluster gets the newest patch release of 3.6 (3.6.17 with
+      The release of etcd, like 3.6.18#sha256=CHECKSUM.
+      If this is empty, a new cluster gets the newest patch release of 3.6 (3.6.17 with
       a container image), and an existing cluster keeps its minor version. With the value distribution, the members
       use the etcd of their Linux distribution. Applies to new members.
   EtcdRelease:

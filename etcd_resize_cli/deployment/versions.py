@@ -29,7 +29,7 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
     if invalid := [
         version for version in versions if not re.fullmatch(FULL_VERSION_PATTERN, version.partition("#")[0])
     ]:
-        raise CommandError(f"{invalid[0]!r} must be a full version, like 3.7.4, and not a release candidate")
+        raise CommandError(f"{invalid[0]!r} must be a full version, like 3.7.5, and not a release candidate")
     upgrade_path: list[str] = []
     while parse_version(current) != parse_version(target):
         step = releases.choose_next_upgrade_version(target, [current])

@@ -228,8 +228,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("is in ROLLBACK_COMPLETE state and can not be updated",),
-        "The first deploy has failed, and `etcd-resize why` says why. Correct that. Then run `etcd-resize"
-        " deploy`, which deletes the rest first, or `etcd-resize delete` and `sam deploy`.",
+        "The first deploy has failed, and `etcd-resize why` says why. Correct that. With sam, then run"
+        " `etcd-resize delete` and `sam deploy`. Without sam, repeat `etcd-resize deploy`.",
     ),
     Advice(
         ("PendingVerification", "request for accessing resources in this region is being validated"),

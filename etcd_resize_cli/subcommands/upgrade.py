@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "versions",
         nargs="*",
         metavar="VERSION",
-        help="like 3.7.4, by default the newest patch release; intermediate releases with a sha256 can precede it",
+        help="like 3.7.5, by default the newest patch release; intermediate releases can precede it",
     )
     add_stack_change_options(parser)
 

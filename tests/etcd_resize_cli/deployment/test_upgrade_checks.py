@@ -98,7 +98,7 @@ def test_explicit_checksum_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> 
             "upgrade 3.8.0-rc.0",
             "cloud-init",
             "arm64",
-            "'3.8.0-rc.0' must be a full version, like 3.7.4, and not",
+            "'3.8.0-rc.0' must be a full version, like 3.7.5, and not",
         ),
     ],
 )

@@ -28,7 +28,7 @@ def test_upgrade_includes_all_required_intermediate_versions(
     ("current", "target", "reason"),
     [
         ("3.7.4", "3.6.17", "etcd 3.6.17 is older than the cluster's 3.7.4"),
-        ("3.6.17", "3.7", "'3.7' must be a full version, like 3.7.4"),
+        ("3.6.17", "3.7", "'3.7' must be a full version, like 3.7.5"),
         ("", "3.7.4", "the version of the cluster is not known"),
     ],
 )

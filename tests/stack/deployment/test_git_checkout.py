@@ -50,6 +50,14 @@ def new_account(tmp_path: Path) -> Iterator[Playground]:
         yield playground
 
 
+def edit_size_and_preview(desk: DocShell, old_line: str, new_line: str) -> None:
+    """Set five members in samconfig.toml, and assert that the manual's preview for sam shows the growth."""
+    file = desk.folder / "samconfig.toml"
+    file.write_text(file.read_text(encoding="utf-8").replace(old_line, new_line), encoding="utf-8")
+    preview_commands = read_commands_inline("docs/guides/resizing.md", "etcd-resize deploy")
+    assert "joining: etcd-4, etcd-5\n" in desk.run_commands(preview_commands)
+
+
 @pytest.mark.ci
 def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playground, tmp_path: Path) -> None:
     playground, buckets_before = new_account, list_buckets(new_account)
@@ -87,7 +95,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "neither an environment for the existing stack nor a dry run changes anything"
     )
-    file.write_text(file.read_text(encoding="utf-8").replace(old_line, new_line), encoding="utf-8")
+    edit_size_and_preview(desk, old_line, new_line)
     assert_output_matches(follow_resize(world, desk, resize_step, status_step), status_output)
 
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
