@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import cycle, islice
 
 from botocore.exceptions import BotoCoreError, ClientError
 
@@ -15,14 +16,18 @@ from etcd_resize.aws.queries import list_domain_records, list_private_zones, lis
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.replacement import MEMBER_NUMBERS
+from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.rules import find_volume_size_warning
+from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize.planning.zone_move import list_foreign_names
 from etcd_resize_cli.cloud import denials, networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
+from etcd_resize_cli.cloud.stacks import find_stack, get_stack
 from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment import quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
+from etcd_resize_cli.diagnosis.zones.placement import describe_critical_zone, suggest_safer_size
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -67,7 +72,11 @@ def run_preflight_checks(
     if obstacles := obstacles + (shortages if enforce_quota else []):
         raise CommandError("\n".join(obstacles))
     headroom = partial(_check_vcpu_headroom, command_line=command_line)
-    for warning in shortages or _run_checks(account, name, values, before, headroom):
+    quota_warnings = shortages or _run_checks(account, name, values, before, headroom)
+    for warning in (
+        *quota_warnings,
+        *_run_checks(account, name, values, before, _check_size_survives_zone_loss),
+    ):
         echo(f"Warning: {warning}")
     for note in _run_checks(account, name, values, before, _check_image_fits_volume):
         echo(note)
@@ -210,6 +219,30 @@ def _check_instance_type_in_zones(
         yield Problem(
             "refused", f"AWS has no {instance_type} in {places}", f"choose another InstanceType{elsewhere}"
         )
+
+
+def _check_size_survives_zone_loss(
+    account: Account, name: str, values: StackParameters, before: StackParameters
+) -> Iterator[Problem]:
+    """Yield a problem if the quorum of a new size depends on one zone, and that of a neighbouring size does not."""
+    is_new_size = _has_any_parameter_changed(values, before, "ClusterSize") and values.size in MEMBER_NUMBERS
+    if not is_new_size or values.existing_endpoints or len({*values.subnets}) < MIN_FAULT_TOLERANT_VOTERS:
+        return
+    described = account.client("ec2").describe_subnets(SubnetIds=sorted({*values.subnets}))["Subnets"]
+    zones_by_subnet = {subnet["SubnetId"]: subnet["AvailabilityZone"] for subnet in described}
+    *zones, next_zone = (
+        zones_by_subnet.get(subnet, "") for subnet in islice(cycle(values.subnets), values.size + 1)
+    )
+    if (remedy := suggest_safer_size(zones, next_zone)) and not (
+        before and _has_foreign_voters(account, name)
+    ):
+        yield Problem("zone", f"after this change, {describe_critical_zone(zones)}", remedy)
+
+
+def _has_foreign_voters(account: Account, name: str) -> bool:
+    """Return whether members from outside the stack are known to count towards its cluster's quorum."""
+    report = fetch_report_or_empty(lambda: fetch_health_report(account, get_stack(account, name)))
+    return any(not voter.is_own for voter in assess_cluster(report).voters)
 
 
 def _check_image_is_parameter(

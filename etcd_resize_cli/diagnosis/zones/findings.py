@@ -24,7 +24,12 @@ from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type
-from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
+from etcd_resize_cli.diagnosis.zones.placement import (
+    Layout,
+    describe_critical_zone,
+    find_critical_zone,
+    suggest_safer_size,
+)
 
 NO_CAPACITY_PATTERN = re.compile(
     r"sufficient \S+ capacity in the Availability Zone(?: you requested \((?P<zone>[\w-]+)\))?"
@@ -283,10 +288,7 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         situation.status.is_update and situation.status.may_change_members
     ):
         return None
-    zone = find_critical_zone(zones)
-    text = (
-        f"the zone {zone} has {zones.count(zone)} of {len(zones)} members, so its loss would cost the quorum"
-    )
+    text = describe_critical_zone(zones)
     if layout is None:
         return Problem("zone", f"{text}. The subnets of the VPC could not be listed to find a better layout")
     # The newest instance is the one that a move has brought here, so it moves back.
@@ -305,6 +307,23 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         f"spread the members when {' and '.join(impaired)} works again" if impaired else "spread the members"
     )
     return Problem("zone", text, remedy, command)
+
+
+def find_size_warning(situation: Situation, layout: Layout | None) -> Problem | None:
+    """Return a warning if the loss of one zone would cost the quorum, but not with one member more or fewer.
+
+    There is no warning during a stack operation, or unless the voters are exactly the members of the stack.
+    """
+    parameters = situation.parameters
+    voters = {
+        voter.name: voter.instance.zone if voter.instance else "" for voter in situation.assessment.voters
+    }
+    if situation.is_changing or parameters.existing_endpoints or voters.keys() != {*parameters.member_names}:
+        return None
+    zones = [voters[name] for name in parameters.member_names]
+    next_zone = layout.get_subnet(parameters.format_member_name(len(zones) + 1)).zone if layout else ""
+    remedy = suggest_safer_size(zones, next_zone)
+    return Problem("zone", describe_critical_zone(zones), remedy) if remedy else None
 
 
 def find_placement_problems(layout: Layout) -> list[Problem]:

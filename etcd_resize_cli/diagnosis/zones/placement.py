@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -68,6 +69,30 @@ def find_critical_zone(zones: Collection[str]) -> str:
         ),
         "",
     )
+
+
+def describe_critical_zone(zones: Sequence[str]) -> str:
+    """Describe the zone whose loss would cost the quorum. ``zones`` has one entry for each voter."""
+    zone = find_critical_zone(zones)
+    return (
+        f"the zone {zone} has {zones.count(zone)} of {len(zones)} members, so its loss would cost the quorum"
+    )
+
+
+def suggest_safer_size(zones: Sequence[str], next_zone: str) -> str:
+    """Name the neighbouring sizes that survive the loss of any zone, or return an empty string if none is safer.
+
+    ``zones`` has the zone of each member, in the order of their numbers. ``next_zone`` is the zone that a further
+    member would get. A size that needs an unknown zone, which is empty, is not suggested.
+    """
+    if not (all(zones) and find_critical_zone(zones)):
+        return ""
+    sizes = " or ".join(
+        str(len(candidate))
+        for candidate in (zones[:-1], [*zones, next_zone])
+        if len(candidate) in MEMBER_NUMBERS and all(candidate) and not find_critical_zone(candidate)
+    )
+    return f"a ClusterSize of {sizes} would survive the loss of any zone" if sizes else ""
 
 
 def _count_tolerated_failures(size: int) -> int:

@@ -14,6 +14,7 @@ from rich.console import Console
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import (
     change_sets,
@@ -31,6 +32,7 @@ from etcd_resize_cli.subcommands import restore as restore_command
 from etcd_resize_cli.subcommands import stack_changes
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
+from tests.support.fakes.health_reports import build_health_report, build_member
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
@@ -502,3 +504,32 @@ def test_settings_with_a_dynamic_reference_are_left_to_the_stack() -> None:
     with pytest.raises(InvalidRequest):
         release_template.check_new_stack_settings("etcd", {"EtcdVersion": "{{/etcd/version}}"})
     release_template.check_new_stack_settings("etcd", {"EtcdVersion": "{{resolve:ssm:/etcd/version}}"})
+
+
+@pytest.mark.parametrize(
+    ("requested", "foreign_members", "safer_sizes"),
+    [
+        ({"ClusterSize": "4"}, 0, "3 or 5"),
+        ({"ClusterSize": "2"}, 0, "3"),
+        ({"ClusterSize": "1"}, 0, ""),
+        ({"ClusterSize": "6"}, 0, ""),
+        ({"ClusterSize": "4"}, 1, ""),
+        ({"ClusterSize": "4", "ExistingEndpoints": "https://10.0.0.9:2379"}, 0, ""),
+        ({"ClusterSize": "4", "SubnetIds": "subnet-a,subnet-b,other-b"}, 0, ""),
+    ],
+)
+def test_resize_warns_if_only_a_neighbouring_size_survives_the_loss_of_a_zone(
+    requested: dict[str, str],
+    foreign_members: int,
+    safer_sizes: str,
+    stack: Stack,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    report = parse_report(build_health_report(*map(build_member, range(1, 4 + foreign_members))))
+    monkeypatch.setattr(preflight, "get_stack", lambda *_: stack)
+    monkeypatch.setattr(preflight, "fetch_health_report", lambda *_: report)
+    warnings = check(FakePreflightAccount(quota=100), requested, EXISTING)
+    assert len(warnings) == bool(safer_sizes)
+    assert all(
+        "the zone a has" in text and f"ClusterSize of {safer_sizes} would" in text for text in warnings
+    )
