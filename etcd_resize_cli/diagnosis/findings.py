@@ -65,7 +65,8 @@ def needs_connection(findings: Iterable[Finding]) -> bool:
     """Return whether the next command is etcdctl, which takes its cluster from the shell, and not from an option."""
     actions = next((finding.actions for finding in findings if finding.actions), ())
     return any(
-        isinstance(action, ExternalCommand) and action.line.startswith("etcdctl ") for action in actions
+        isinstance(action, ExternalCommand) and action.line.startswith(("etcdctl ", "ETCDCTL_"))
+        for action in actions
     )
 
 

@@ -2,32 +2,19 @@
 
 from __future__ import annotations
 
-import re
-
-from etcd_resize.etcd.tuning import MEMORY_FACTOR_BY_FAMILY, MEMORY_GIB_BY_SIZE, is_quota_larger_than_memory
+from etcd_resize.etcd.tuning import (
+    SIZES_BY_MEMORY,
+    estimate_page_cache_bytes,
+    is_quota_larger_than_memory,
+)
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
+from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.stack_parameters import StackParameters
 
-_SIZES_BY_MEMORY = ("nano", "micro", "small", "medium", "large", "xlarge", "2xlarge")
-"""The instance sizes, each of which has twice the memory of the one before."""
-_REGULAR_FAMILY_PATTERN = re.compile(r"(?!c5n)(a1|t[2-4]|m4|[cmr][5-9])[a-z-]*")
-"""The instance families whose memory is known to follow from their first letter and their size."""
-SYSTEM_MEMORY_GIB, PAGE_CACHE_FRACTION = 0.25, 0.7
-"""The database stays in the page cache if it needs at most this fraction of the memory above the system's minimum.
-
-These values fit the case ``memory`` of ``make bench-pauses``. Instances with other than 2 GiB are extrapolated.
-"""
-
-
-def estimate_page_cache_bytes(instance_type: str) -> int | None:
-    """Estimate how many bytes of its database a member can keep in memory, or return None for an unknown type."""
-    family, _, size = instance_type.partition(".")
-    if size not in _SIZES_BY_MEMORY or not _REGULAR_FAMILY_PATTERN.fullmatch(family):
-        return None
-    memory_gib = MEMORY_GIB_BY_SIZE["nano"] * 2 ** _SIZES_BY_MEMORY.index(size)
-    memory_gib *= MEMORY_FACTOR_BY_FAMILY.get(family[0], 1.0)
-    return int((memory_gib - SYSTEM_MEMORY_GIB) * PAGE_CACHE_FRACTION * 1024**3)
+GROWTH_FACTOR = 1.5
+"""After an advised replacement, the data can grow by this factor before the memory or the quota causes a warning."""
 
 
 def find_instance_type_for_database(instance_type: str, database_bytes: int) -> str:
@@ -36,9 +23,30 @@ def find_instance_type_for_database(instance_type: str, database_bytes: int) -> 
     Return an empty string if no such type is known.
     """
     family, _, size = instance_type.partition(".")
-    sizes = _SIZES_BY_MEMORY[_SIZES_BY_MEMORY.index(size) :] if size in _SIZES_BY_MEMORY else ()
+    sizes = SIZES_BY_MEMORY[SIZES_BY_MEMORY.index(size) :] if size in SIZES_BY_MEMORY else ()
     candidates = (f"{family}.{candidate_size}" for candidate_size in sizes)
     return next((name for name in candidates if (estimate_page_cache_bytes(name) or 0) >= database_bytes), "")
+
+
+def suggest_room_for_growth(
+    parameters: StackParameters, bytes_in_use: int, quota: int = 0
+) -> tuple[str, ...]:
+    """Return the ``NAME=VALUE`` stack parameters that give a database enough memory and quota in one replacement.
+
+    ``quota`` is a quota that the new members must exceed, or 0 if they can keep the stack's.
+    """
+    changes = dict(split_words(suggest_larger_quota(parameters, quota))[0]) if quota else {}
+    smallest_type = (parameters | changes).instance_type
+    new_type = find_instance_type_for_database(smallest_type, int(GROWTH_FACTOR * bytes_in_use))
+    new_type = new_type or find_instance_type_for_database(smallest_type, bytes_in_use)
+    if new_type not in {"", smallest_type}:
+        changes["InstanceType"] = new_type
+    return tuple(f"{name}={value}" for name, value in changes.items())
+
+
+def needs_larger_quota_soon(bytes_in_use: int, quota: int) -> bool:
+    """Return whether a quota can be raised, and leaves a database too little room to grow."""
+    return quota < MAX_QUOTA_BYTES and GROWTH_FACTOR * bytes_in_use >= NEARLY_FULL_FRACTION * quota
 
 
 def suggest_larger_quota(parameters: StackParameters, quota: int) -> tuple[str, ...]:
@@ -68,13 +76,13 @@ def find_instance_type_with_enough_memory(instance_type: str, quota: int) -> str
     if not is_quota_larger_than_memory(instance_type, quota):
         return ""
     family = instance_type.partition(".")[0]
-    candidates = (f"{family}.{size}" for size in _SIZES_BY_MEMORY[_SIZES_BY_MEMORY.index("small") :])
+    candidates = (f"{family}.{size}" for size in SIZES_BY_MEMORY[SIZES_BY_MEMORY.index("small") :])
     return next(candidate for candidate in candidates if not is_quota_larger_than_memory(candidate, quota))
 
 
 def suggest_larger_instance_type(parameters: StackParameters) -> tuple[str, ...]:
     """Return the parameter for the next larger instance type, which fits the same image, unless none is known."""
     family, _, size = parameters.instance_type.partition(".")
-    if size not in _SIZES_BY_MEMORY[:-1]:
+    if size not in SIZES_BY_MEMORY[:-1]:
         return ()
-    return (f"InstanceType={family}.{_SIZES_BY_MEMORY[_SIZES_BY_MEMORY.index(size) + 1]}",)
+    return (f"InstanceType={family}.{SIZES_BY_MEMORY[SIZES_BY_MEMORY.index(size) + 1]}",)

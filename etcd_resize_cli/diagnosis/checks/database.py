@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, MAX_QUOTA_BYTES
 from etcd_resize.model.report import HealthReport, ReportedMember
+from etcd_resize.model.text import format_hash_comparison_command
 from etcd_resize.planning.health.assessment import (
     Condition,
 )
@@ -17,8 +19,8 @@ from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
     DEFRAGMENT,
     REPAIR,
+    ExternalCommand,
     Replace,
-    Subcommand,
 )
 from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.checks.stack import RECENT_SNAPSHOT_SECONDS
@@ -58,8 +60,9 @@ def check_corruption(situation: Situation) -> Iterator[Finding]:
                 "compare their hashes as docs/incidents/corrupt-data.md describes. Restore a snapshot only if no"
                 " majority agrees, because that loses all later writes"
             )
-            list_snapshots = Subcommand(("snapshot", "--list"))
-            yield Finding("corrupt", text, remedy, (list_snapshots,), Severity.OUTAGE)
+            voters = (member for member in situation.report.members if not member.learner)
+            comparison = ExternalCommand(format_hash_comparison_command(voter.endpoint for voter in voters))
+            yield Finding("corrupt", text, remedy, (comparison,), Severity.OUTAGE)
             continue
         members = [member for member in situation.assessment.members if member.id == member_id]
         text = (
@@ -89,10 +92,11 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     if is_full:
         text = "alarm NOSPACE: the database is full, so clients can only read and delete"
     finding = Finding("no-space", text, severity=Severity.OUTAGE if is_full else Severity.WARNING)
-    own_quotas = {managed.address: managed.quota for managed in report.managed}
-    quota = min(own_quotas.values(), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
+    own_addresses, quota = {managed.address for managed in report.managed}, _get_smallest_own_quota(report)
     foreign_names = [
-        member.name for member in _find_members_with_too_much_data(report) if member.address not in own_quotas
+        member.name
+        for member in _find_members_with_too_much_data(report)
+        if member.address not in own_addresses
     ]
     # A defragmentation needs all voters, and a lost one cannot be replaced while the database is full.
     is_deadlocked = is_full and any(
@@ -112,46 +116,77 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
         text += ". The quota cannot be larger"
         yield replace(finding, text=text, remedy="first delete keys", actions=(DEFRAGMENT,))
     else:
+        in_use = max((member.db_in_use for member in report.members), default=0)
         yield replace(
             finding,
             remedy="" if report.live_data else load.UNMEASURED_HISTORY_REMEDY,
-            actions=(Replace(parameters=sizing.suggest_larger_quota(situation.parameters, quota)),),
+            actions=(
+                Replace(parameters=sizing.suggest_room_for_growth(situation.parameters, in_use, quota)),
+            ),
         )
 
 
 def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
-    """Warn of the stack's members whose data has outgrown their memory, and advise larger instances.
+    """Warn of the stack's members whose data has outgrown their memory, and advise a compaction or larger instances.
 
     Only the bytes in use count, because a compaction does not read the free pages of the database file.
     """
     launch_types = {managed.address: managed.launch_type for managed in situation.report.managed}
-    names, descriptions = [], []
+    names, descriptions, capacities = [], [], []
     for member in situation.assessment.members:
         current_type = member.instance.instance_type if member.instance else ""
         instance_type = current_type or launch_types.get(member.address, "")
-        capacity = sizing.estimate_page_cache_bytes(instance_type)
+        capacity = estimate_page_cache_bytes(instance_type)
         if member.is_own and capacity is not None and member.reported.db_in_use > capacity:
             names.append(member.name)
+            capacities.append(capacity)
             descriptions.append(f"about {capacity / MIB:,.0f} MiB on {instance_type}")
     if not names:
         return
     in_use = max(member.db_in_use for member in situation.report.members)
-    new_type = sizing.find_instance_type_for_database(situation.parameters.instance_type, in_use)
-    if new_type == situation.parameters.instance_type:
-        action = Replace(tuple(names))
-    else:
-        action = Replace(parameters=(f"InstanceType={new_type}",))
-    yield Finding(
+    finding = Finding(
         "memory",
         f"the database has {in_use / MIB:,.0f} MiB in use, which is more than {', '.join(names)} can keep in memory"
         f" ({', '.join(dict.fromkeys(descriptions))}), so each compaction can delay writes for seconds",
-        "replace the members with an InstanceType that has more memory, or shrink the data"
-        " (docs/guides/production.md#memory)",
-        (action,) if new_type else (),
-        Severity.WARNING,
-        tuple(names),
-        obstacle=LOCKOUT_OBSTACLE if situation.locks_out_new_clients else "",
+        severity=Severity.WARNING,
+        members=tuple(names),
     )
+    live = situation.report.live_data
+    history_finding = load.attribute_to_history(finding, situation)
+    if history_finding and live and live.estimated_bytes <= min(capacities):
+        yield history_finding
+    else:
+        yield _advise_more_memory(finding, situation, in_use)
+
+
+def _advise_more_memory(finding: Finding, situation: Situation, bytes_in_use: int) -> Finding:
+    """Return the finding with the replacement that ends it. It also raises a quota that would soon need another one."""
+    parameters, report = situation.parameters, situation.report
+    remedy = (
+        "replace the members with an InstanceType that has more memory, or shrink the data"
+        " (docs/guides/production.md#memory)"
+    )
+    if not report.live_data:
+        remedy = f"{load.UNMEASURED_HISTORY_REMEDY}. Otherwise, {remedy}"
+    new_type = sizing.find_instance_type_for_database(parameters.instance_type, bytes_in_use)
+    if not new_type:
+        return replace(finding, remedy=remedy)
+    quota = _get_smallest_own_quota(report)
+    # The smallest quota limits the whole cluster, so raising it helps only if the stack manages all members.
+    owns_all_members = all(member.is_own for member in situation.assessment.members)
+    if new_type == parameters.instance_type and len(finding.members) < len(report.managed):
+        action = Replace(finding.members)
+    elif owns_all_members and sizing.needs_larger_quota_soon(bytes_in_use, quota):
+        action = Replace(parameters=sizing.suggest_room_for_growth(parameters, bytes_in_use, quota))
+        remedy += ". A larger quota in the same update avoids a second replacement if the data keeps growing"
+    else:
+        action = Replace(parameters=sizing.suggest_room_for_growth(parameters, bytes_in_use))
+    obstacle = LOCKOUT_OBSTACLE if situation.locks_out_new_clients else ""
+    return replace(finding, remedy=remedy, actions=(action,), obstacle=obstacle)
+
+
+def _get_smallest_own_quota(report: HealthReport) -> int:
+    return min((managed.quota for managed in report.managed), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
 
 
 def can_defragment_free_enough_space(report: HealthReport) -> bool:

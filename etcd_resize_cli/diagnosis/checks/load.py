@@ -19,13 +19,13 @@ from etcd_resize_cli.diagnosis.situation import Situation
 SHORT_RETENTION = "AutoCompactionRetention=5m"
 """The period of history that Kubernetes keeps, too."""
 UNMEASURED_HISTORY_REMEDY = (
-    "if clients overwrite the same keys often, discard the old values instead of raising the quota"
+    "if clients overwrite the same keys often, discard the old values instead of replacing the members"
     " (docs/incidents/database-full.md)"
 )
 
 
 def attribute_to_history(finding: Finding, situation: Situation) -> Finding | None:
-    """Return the finding about a full database with the advice to compact, or None unless history fills it.
+    """Return the finding about a large database with the advice to compact, or None unless history fills it.
 
     A larger quota would fill up again, because the history grows with the writes and not with the data.
     """

@@ -36,6 +36,15 @@ MEMORY_GIB_BY_SIZE = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "l
 """The memory of an instance, by the size in its instance type."""
 MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
 """The factors for instance families with more or less memory than usual, by the family's first letter."""
+SIZES_BY_MEMORY = ("nano", "micro", "small", "medium", "large", "xlarge", "2xlarge")
+"""The instance sizes, each of which has twice the memory of the one before."""
+_REGULAR_FAMILY_PATTERN = re.compile(r"(?!c5n)(a1|t[2-4]|m4|[cmr][5-9])[a-z-]*")
+"""The instance families whose memory is known to follow from their first letter and their size."""
+SYSTEM_MEMORY_GIB, PAGE_CACHE_FRACTION = 0.25, 0.7
+"""The database stays in the page cache if it needs at most this fraction of the memory above the system's minimum.
+
+These values fit the case ``memory`` of ``make bench-pauses``. Instances with other than 2 GiB are extrapolated.
+"""
 _FIRST_WITH_STABLE_NAMES: Version = (3, 6, 0)
 _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
 _CATCH_UP_ENTRIES_PATTERN = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
@@ -122,6 +131,16 @@ def build_settings_for_many_clients(version: str, user_config: bytes) -> tuple[t
         for name, value in {**CLIENT_SETTINGS, progress_variable: WATCH_PROGRESS_INTERVAL}.items()
         if name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_").encode() not in normalized_config
     )
+
+
+def estimate_page_cache_bytes(instance_type: str) -> int | None:
+    """Estimate how many bytes of its database a member can keep in memory, or return None for an unknown type."""
+    family, _, size = instance_type.partition(".")
+    if size not in SIZES_BY_MEMORY or not _REGULAR_FAMILY_PATTERN.fullmatch(family):
+        return None
+    memory_gib = MEMORY_GIB_BY_SIZE["nano"] * 2 ** SIZES_BY_MEMORY.index(size)
+    memory_gib *= MEMORY_FACTOR_BY_FAMILY.get(family[0], 1.0)
+    return int((memory_gib - SYSTEM_MEMORY_GIB) * PAGE_CACHE_FRACTION * 1024**3)
 
 
 def is_quota_larger_than_memory(instance_type: str, quota: int) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import unicodedata
+from collections.abc import Iterable
 from itertools import groupby
 
 QUOTE_CHARACTERS = "\"'\u201c\u201d\u201e\u2018\u2019"
@@ -97,3 +98,12 @@ def describe_refused_character(text: str, pattern: str) -> str:
     allowed = "|".join(["[a-z0-9]", *filter(None, _REGEX_TOKEN_PATTERN.findall(pattern))])
     refused = re.sub(allowed, "", text, flags=re.ASCII)
     return describe_character(refused[0]) if refused else ""
+
+
+def format_hash_comparison_command(endpoints: Iterable[str]) -> str:
+    """Format the command that prints the hash of the data of each member. Empty endpoints are omitted.
+
+    With ``--cluster``, etcdctl would also visit the cluster's name, and so count one member's hash several times. It
+    refuses ``--endpoints`` in a shell that has the variable.
+    """
+    return f"ETCDCTL_ENDPOINTS={format_command(','.join(filter(None, endpoints)))} etcdctl endpoint hashkv"

@@ -15,7 +15,7 @@ from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import find_self_update_problem
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
-from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.findings import choose_next_command, needs_connection
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import find_instance_type_with_enough_memory
@@ -453,3 +453,5 @@ def test_corruption_alarm_without_a_member_advises_a_comparison_before_any_resto
     (finding,) = (finding for finding in findings if finding.kind == "corrupt")
     assert "no majority" not in finding.text
     assert "docs/incidents/corrupt-data.md" in finding.remedy
+    assert choose_next_command(findings).endswith(" etcdctl endpoint hashkv")
+    assert needs_connection(findings)

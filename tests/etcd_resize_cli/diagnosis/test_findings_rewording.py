@@ -105,6 +105,7 @@ def test_command_of_release_0_5_understands_current_health_reports(tmp_path: Pat
             ("password", "client", "uninformed", "old version", "architecture", "deleted files"), ""
         ),
         "split": "etcd-resize restart etcd-2",
+        "all corrupt": "etcd-resize snapshot --list",
         "peer URL": "",
         "expiring CA": "",
         "misnamed certificate": "",

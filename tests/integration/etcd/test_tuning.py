@@ -23,6 +23,7 @@ from etcd_resize.etcd.tuning import (
 )
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.text import format_hash_comparison_command
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.checkout.doc_pages import read_command_blocks
@@ -207,6 +208,7 @@ def remove_corrupt_member_as_documented(etcd: Path, urls: list[str]) -> None:
     hash_lines, member_lines = (
         run_script(command, etcd.parent, ",".join(urls)).splitlines() for command in comparison
     )
+    assert run_script(format_hash_comparison_command(urls), etcd.parent, urls[0]).splitlines() == hash_lines
     hashes = dict(line.split(", ")[:2] for line in hash_lines)
     (odd_url,) = (url for url in urls if [*hashes.values()].count(hashes[url]) == 1)
     (member_id,) = (line.partition(",")[0] for line in member_lines if odd_url in line)

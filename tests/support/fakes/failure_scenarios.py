@@ -275,7 +275,10 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[Any], object], str]] = {
         "",
     ),
     "corrupt": (raise_corrupt_alarm, "etcd-resize repair"),
-    "all corrupt": (raise_cluster_wide_corrupt_alarm, "etcd-resize snapshot --list"),
+    "all corrupt": (
+        raise_cluster_wide_corrupt_alarm,
+        "ETCDCTL_ENDPOINTS=http://10.0.0.2:2379,http://10.0.0.3:2379,http://10.0.0.4:2379 etcdctl endpoint hashkv",
+    ),
     "was full": (raise_nospace_alarm, "etcd-resize repair"),
     "ghost": (
         lambda world: world.change_state(reconciled_member_lists=((*world.initial_entries[:2],),)),

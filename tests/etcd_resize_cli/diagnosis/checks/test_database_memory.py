@@ -7,20 +7,24 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.planning.rules import compute_min_volume_gib
 from etcd_resize_cli.diagnosis.findings import choose_next_command
-from etcd_resize_cli.diagnosis.sizing import estimate_page_cache_bytes
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from playground.host import tools
 from tests.support.fakes.health_reports import GIB, build_health_report, build_member
 from tests.support.fakes.situations import parse_situation
 
 
-def build_report(megabytes: int, launch_type: str = "", **member_fields: Any) -> dict[str, Any]:
+def build_report(
+    megabytes: int, launch_type: str = "", quota: int = 8 * GIB, **member_fields: Any
+) -> dict[str, Any]:
     fields = {"db_size": megabytes * 10**6, "db_in_use": megabytes * 10**6} | member_fields
     report = build_health_report(*(build_member(number, **fields) for number in (1, 2, 3)), state="healthy")
-    return report | {"managed": [managed | {"launch_type": launch_type} for managed in report["managed"]]}
+    return report | {
+        "managed": [managed | {"launch_type": launch_type, "quota": quota} for managed in report["managed"]]
+    }
 
 
 def judge_report(report: dict[str, Any], stack_type: str, *current_types: str) -> ClusterVerdict:
@@ -81,9 +85,50 @@ def test_no_replacement_is_advised_while_clients_could_not_connect_again() -> No
 
 
 def test_advice_for_a_nearly_full_database_comes_first() -> None:
-    findings = judge_report(build_report(1900, quota_used=0.88), "t4g.small").findings
+    findings = judge_report(build_report(1900, quota=2 * GIB, quota_used=0.88), "t4g.small").findings
     assert [finding.kind for finding in findings] == ["no-space", "memory"]
     assert choose_next_command(findings).endswith(f"QuotaBackendBytes={4 * GIB} InstanceType=t4g.large")
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "quota", "instance_type", "kind", "new_type"),
+    [
+        (1350, 2 * GIB, "t4g.small", "memory", "t4g.large"),
+        (450, GIB // 2, "t4g.micro", "no-space", "t4g.small"),
+    ],
+)
+def test_one_replacement_makes_room_in_both_the_memory_and_the_quota(
+    megabytes: int, quota: int, instance_type: str, kind: str, new_type: str
+) -> None:
+    report = build_report(megabytes, quota=quota, quota_used=megabytes * 10**6 / quota)
+    (warning,) = judge_report(report, instance_type).warnings
+    assert warning.kind == kind
+    assert (
+        warning.command == f"etcd-resize replace --all QuotaBackendBytes={2 * quota} InstanceType={new_type}"
+    )
+    grown = build_report(megabytes * 3 // 2, quota=2 * quota, quota_used=0.75 * megabytes * 10**6 / quota)
+    assert judge_report(grown, new_type).findings == []
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "live_megabytes", "command"),
+    [
+        (1500, 100, "defragment --compact"),
+        (1500, 1200, "replace --all InstanceType=t4g.medium"),
+        (3800, 1400, "replace --all InstanceType=t4g.large"),
+    ],
+)
+def test_compaction_is_advised_if_only_the_history_exceeds_the_memory(
+    megabytes: int, live_megabytes: int, command: str
+) -> None:
+    live_data = {"keys": 10, "measured_keys": 10, "measured_bytes": live_megabytes * 10**6}
+    (warning,) = judge_report(build_report(megabytes) | {"live_data": live_data}, "t4g.small").warnings
+    assert warning.command == f"etcd-resize {command}"
+
+
+def test_history_is_named_as_a_possible_cause_if_the_keys_were_not_measured() -> None:
+    (warning,) = judge_report(build_report(1500), "t4g.small").warnings
+    assert "docs/incidents/database-full.md" in warning.remedy
 
 
 def test_sizing_table_agrees_with_the_checks() -> None:
