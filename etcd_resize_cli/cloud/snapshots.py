@@ -1,8 +1,15 @@
-"""List the snapshots in a stack's bucket."""
+"""List the snapshots in a stack's bucket, and check a snapshot without downloading it."""
 
 from __future__ import annotations
 
-from etcd_resize.aws import paginate
+from functools import partial
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code, paginate
+from etcd_resize.aws.queries import read_object_range
+from etcd_resize.errors import Refused
+from etcd_resize.etcd.snapshot_file import open_snapshot
 from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.snapshot_names import get_time_taken, is_split_snapshot, parse_name
 from etcd_resize_cli.cloud import denials
@@ -44,3 +51,30 @@ def try_list_last_snapshots(account: Account, stack: Stack) -> dict[str, int] | 
         names = {uri: parse_name(uri) for uri in list_snapshots(account, stack)}
         return {uri: name.revision for uri, name in names.items() if name and name.is_final}
     return None
+
+
+def check_snapshot_format(account: Account, uri: str) -> None:
+    """Read the headers of an S3 object, and raise CommandError unless they are those of a complete snapshot.
+
+    An unreadable object passes, because the stack's function may have a permission that the user lacks.
+    """
+    bucket, key = parse_s3_uri(uri)
+    if not (bucket and key):
+        return
+    s3 = account.client("s3")
+
+    def read_size() -> int:
+        try:
+            response = s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
+        except ClientError as error:
+            if get_error_code(error) == "InvalidRange":
+                return 0
+            raise
+        response["Body"].close()
+        return int(response["ContentRange"].rpartition("/")[2])
+
+    with denials.skip_on_error("check the snapshot in advance", warn_if_denied=False):
+        try:
+            open_snapshot(partial(read_object_range, s3, uri), read_size())
+        except Refused as error:
+            raise CommandError(f"cannot restore {uri}: {error}") from error

@@ -20,7 +20,7 @@ from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize.planning.zone_move import list_foreign_names
-from etcd_resize_cli.cloud import denials, networks
+from etcd_resize_cli.cloud import denials, networks, snapshots
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
 from etcd_resize_cli.cloud.stacks import find_stack, get_stack
@@ -55,6 +55,8 @@ def run_preflight_checks(
     """
     before = StackParameters(before)
     values = StackParameters(before or get_parameter_defaults()) | requested
+    if not before:
+        snapshots.check_snapshot_format(account, values.restore_from)
     if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
         return
     if not values.has_size:  # CloudFormation refuses this, and names the allowed values

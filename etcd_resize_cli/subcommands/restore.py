@@ -10,7 +10,7 @@ from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.snapshots import try_list_last_snapshots
+from etcd_resize_cli.cloud.snapshots import check_snapshot_format, try_list_last_snapshots
 from etcd_resize_cli.cloud.stacks import (
     find_stack,
     get_cluster_stack,
@@ -123,6 +123,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     snapshot_copies.validate_snapshot_location(requested.restore_from)
     release_template.check_characters(requested)
     service_roles.require_new_stack_within_reach(changer, requested)
+    # The deployment checks this, too, but only after the preview has downloaded the whole file.
+    check_snapshot_format(account, requested.restore_from)
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested.restore_from, requested.restore_leases, changer.echo
     )

@@ -17,6 +17,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
 from etcd_resize.model.events import HistoryEntry
 from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
 from etcd_resize.model.stack_status import StackStatus
 
@@ -205,3 +206,10 @@ def build_change_batch(upserts: Iterable[DnsRecord], deletions: Iterable[DnsReco
             for record in records
         ]
     }
+
+
+def read_object_range(s3: Any, uri: str, offset: int, length: int) -> bytes:
+    """Read a part of an S3 object. The result is shorter at the object's end, and S3 rejects an offset beyond it."""
+    bucket, key = parse_s3_uri(uri)
+    response = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={offset}-{offset + length - 1}")
+    return bytes(response["Body"].read())

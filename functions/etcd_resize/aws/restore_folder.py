@@ -13,13 +13,14 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors
 from etcd_resize.aws.bucket import SnapshotStore
 from etcd_resize.aws.multipart import Original, SourceObject
-from etcd_resize.aws.queries import get_bucket_region
+from etcd_resize.aws.queries import get_bucket_region, read_object_range
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
@@ -110,18 +111,14 @@ class RestoreFolder(SnapshotStore):
         Only small ranges of the object are read, so the result has no checksum. The snapshot can be in any bucket.
         Raises Refused if that bucket is not in the function's region.
         """
-        bucket, key = parse_s3_uri(uri)
+        bucket = parse_s3_uri(uri).bucket
         own_region, bucket_region = self._s3.meta.region_name, get_bucket_region(self._s3, bucket)
         if bucket_region not in {"", own_region}:
             raise Refused(
                 f"cannot restore {uri}: it is in {bucket_region}, and instances can read it only in {own_region}",
                 f"copy it into a bucket in {own_region} with aws s3 cp, and set RestoreFrom to the copy",
             )
-
-        def read_range(offset: int, length: int) -> bytes:
-            byte_range = f"bytes={offset}-{offset + length - 1}"
-            return bytes(self._s3.get_object(Bucket=bucket, Key=key, Range=byte_range)["Body"].read())
-
+        read_range = partial(read_object_range, self._s3, uri)
         with _translate_snapshot_errors(uri):
             size = self._describe_object(uri).size
             return RestoreSnapshot(uri, "", size, **vars(read_snapshot_metadata(read_range, size)))

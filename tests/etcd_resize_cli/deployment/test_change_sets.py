@@ -60,6 +60,9 @@ class FakeChangeSetClient:
     def client(self, _: str) -> FakeChangeSetClient:
         return self
 
+    def get_object(self, **_: str) -> None:
+        raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject")
+
     def download_fileobj(self, *_: object) -> None:
         raise ClientError({"Error": {"Code": "403"}}, "HeadObject")
 
