@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error
-from etcd_resize.errors import Forbidden
+from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
 from etcd_resize.model.denials import remove_encoded_message
 from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
@@ -126,7 +126,12 @@ def format_denial(error: BaseException) -> str:
     if not (denial := response.get(RESPONSE_KEY)):
         return ""
     message, advice = response["Error"]["Message"], f"See {PAGE}"
-    if SERVICE_CONTROL_POLICY_MESSAGE in message:
+    if SERVICE_CONTROL_POLICY_MESSAGE in message and denial.action == "s3:PutObject":
+        advice = (
+            "Your organization denies it, so no IAM policy can grant it. Its policy may demand an encryption header,"
+            f" which this upload lacks. See {MISSING_PERMISSION_PAGE}#exempt-the-roles-from-a-policy"
+        )
+    elif SERVICE_CONTROL_POLICY_MESSAGE in message:
         advice = (
             "Your organization denies it, so no IAM policy can grant it. If the account is locked to one region, add"
             " --region with that region. Otherwise, show this message to the organization's administrator."

@@ -51,8 +51,8 @@ _ADVICE_BY_FOREIGN_VOTERS = {
     False: " If you do not need the data, take only the last step.",
     True: f" Other members have joined this cluster, and may lose their quorum with the last step."
     f" {_REMOVE_OWN_MEMBERS}",
-    None: " If you do not need the data, skip to the last step. It is unknown whether other members have joined this"
-    f" cluster. They may lose their quorum with the last step. {_REMOVE_OWN_MEMBERS}",
+    None: " It is unknown whether other members have joined this cluster. They may lose their quorum with the last"
+    f" step. {_REMOVE_OWN_MEMBERS} If you need neither them nor the data, skip to the last step.",
 }
 
 

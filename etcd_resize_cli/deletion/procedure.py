@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
 from rich.console import Console
 
-from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
@@ -19,7 +18,6 @@ from etcd_resize.planning.deletion import find_threat_to_foreign_voters
 from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.retained_resources import build_retain_option
 from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -35,7 +33,7 @@ from etcd_resize_cli.deletion import (
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deployment import failure_report, hcl, service_roles
 from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
-from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis import leftovers, members
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
@@ -69,15 +67,16 @@ def delete_cluster(
         confirm_with_stack_name(name, "delete it", "nothing was deleted")
     with report_if_interrupted("This command has not deleted anything."):
         deletion.check_after_confirmation(forecast)
+    has_survivors = _predict_cluster_survival(stack, forecast, force=force)
     with report_if_interrupted(
         _describe_unfinished_cleanup(options, force=force),
-        saved_data.describe_how_to_restore_later(stack, options),
+        saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
     ):
         deletion.delete_stack(forecast)
     # With --stack, the advised command could select a role with a prefix instead.
     if global_options.stack is None and stack.options.get("RoleARN", "").endswith(f":role/{ROLE_NAME}"):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
-    saved_data.print_restore_command(account, stack, options)
+    saved_data.print_restore_command(account, stack, options, has_survivors=has_survivors)
 
 
 class _Deletion:
@@ -210,9 +209,7 @@ class _Deletion:
             leftover_records.delete_leftover_records(account, stack, console)
             deleted = try_delete()
         if not deleted and force:
-            member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
-            _warn_about_abandoned_resources(account, stack, console)
-            deleted = try_delete("FORCE_DELETE_STACK")
+            deleted = self._abandon_resources_and_delete_stack(role_option)
         elif self._may_retain_custom_resources() and (
             build_retain_option(account, stack, stack.id)
             or member_stacks.has_member_without_function(account, stack)
@@ -220,9 +217,48 @@ class _Deletion:
             deleted = try_delete()
         if not deleted:
             explanation = failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
+            raise CommandError("\n".join((explanation, *self._describe_next_step())))
+
+    def _abandon_resources_and_delete_stack(self, role_option: dict[str, str]) -> bool:
+        """Name the resources that cannot be deleted, delete the stack without them, and return whether it is gone.
+
+        An attempt can reach further such resources, so it is repeated for as long as it finds new ones.
+        """
+        abandoned = self._warn_about_abandoned_resources(set())
+        while True:
+            member_stacks.delete_orphaned_member_stacks(
+                self._account, self._stack, include_owned=True, include_watch=True
+            )
+            if self._try_delete_stack(role_option, "FORCE_DELETE_STACK"):
+                return True
+            if not (further := self._warn_about_abandoned_resources(abandoned)):
+                return False
+            abandoned |= further
+
+    def _warn_about_abandoned_resources(self, already_named: set[str]) -> set[str]:
+        """Name the further resources that a forced deletion leaves behind, and return their labels."""
+        failures = {
+            leftover.label: leftover.failure
+            for leftover in leftovers.list_leftovers(self._account, self._stack) or ()
+            if leftover.failure and leftover.can_outlive_stack and leftover.label not in already_named
+        }
+        for label, failure in failures.items():
+            self._console.print(f"The {label} stays, so delete it yourself when nothing uses it: {failure}")
+        return set(failures)
+
+    def _describe_next_step(self) -> Iterator[str]:
+        """Yield the lines that say how to finish a deletion that has just failed."""
+        account, stack = self._account, self._stack
+        if not self._force and (remaining := leftovers.list_leftovers_of_deleted_cluster(account, stack)):
+            command = format_actions([Subcommand(("delete", "--without-snapshot"))], self._options)
+            yield (
+                "The stack has no member or instance left. If you can remove the cause, do that, and repeat the"
+                f" deletion. Otherwise, this finishes it, and loses no data:\n  {command}"
+            )
+            yield from leftovers.describe_what_would_stay(remaining)
+        elif not stack.was_created:
             # Only the next run, which finds a failed deletion, examines the data that a failed creation has left.
-            next_step = "" if stack.was_created else f"\nNow {FAILED_DELETION_REMEDY}"
-            raise CommandError(explanation + next_step)
+            yield f"Now {FAILED_DELETION_REMEDY}"
 
     def _may_retain_custom_resources(self) -> bool:
         """Return whether the next attempt may skip the custom resources whose functions are gone.
@@ -312,6 +348,10 @@ def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecas
         else f"This deletes what is left of {stack.name}, whose first deploy failed."
     ]
     lines += losses.describe_losses(account, stack, forecast, force=force)
+    if force and stack.status == StackStatus.DELETE_FAILED:
+        lines += leftovers.describe_what_would_stay(
+            leftovers.list_leftovers_of_deleted_cluster(account, stack)
+        )
     if stack.was_created and stack.parameters.has_tls and not forecast.departure:
         lines.append(saved_data.NEW_AUTHORITY_WARNING)
     if stack.parameters.route_tables:
@@ -321,17 +361,14 @@ def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecas
     return "\n".join(lines)
 
 
-def _warn_about_abandoned_resources(account: Account, stack: Stack, console: Console) -> None:
-    """Name the resources that a forced deletion leaves behind, such as a zone with another cluster's records."""
-    with denials.skip_on_error("list the resources that the deletion leaves behind"):
-        for resource in list_stack_resources(account.client("cloudformation"), stack.id):
-            resource_type = resource["ResourceType"]
-            exists_in_aws = resource_type.startswith("AWS::") and resource_type != STACK_RESOURCE_TYPE
-            if exists_in_aws and resource["ResourceStatus"] == "DELETE_FAILED":
-                console.print(
-                    f"The {resource_type} {resource.get('PhysicalResourceId', '')} stays, so delete it yourself when"
-                    f" nothing uses it: {resource.get('ResourceStatusReason', 'its deletion has failed')}"
-                )
+def _predict_cluster_survival(stack: Stack, forecast: DeletionForecast, *, force: bool) -> bool | None:
+    """Return whether a joined cluster keeps running on its other members, or None if that is unknown."""
+    if not stack.parameters.existing_endpoints:
+        return False
+    if not (departure := forecast.departure):
+        return False if forecast.health.members else None
+    leaves_safely = not departure.leaving or (forecast.is_followed and not force)
+    return True if departure.is_safe and leaves_safely else None
 
 
 def _has_stack_accepted_deletion(account: Account, stack: Stack) -> bool:

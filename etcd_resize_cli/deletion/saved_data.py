@@ -34,6 +34,10 @@ PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - 
 }
 """The parameters of a deleted stack that do not apply to a new stack in the same VPC."""
 NEW_AUTHORITY_WARNING = "A new stack has a new certificate authority, so its clients need new certificates."
+_SURVIVORS_WARNING = (
+    "The cluster that the stack had joined may still run on its other members."
+    " Restore a snapshot only if it is lost."
+)
 
 
 @dataclass(frozen=True)
@@ -85,29 +89,41 @@ def describe_newest_snapshot(catalog: SnapshotCatalog | None, stack: Stack, now:
         yield "Warning: the bucket has no snapshot of the cluster, so none of its data can be restored from there."
 
 
-def print_restore_command(account: Account, stack: Stack, options: str) -> None:
+def print_restore_command(
+    account: Account, stack: Stack, options: str, *, has_survivors: bool | None
+) -> None:
     """Print the command that recreates a deleted stack from its newest snapshot, and what that snapshot has.
 
-    After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
+    After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots. ``has_survivors`` says
+    whether the cluster keeps running on members outside the stack, and is None if that is unknown.
     """
+    if has_survivors:
+        print("The stack has left the cluster, which keeps running on its other members.")
     if not (stack.was_created and (catalog := read_catalog(account, stack))):
         return
     if not catalog.newest:
         print("The bucket has no snapshot of the cluster.")
         return
     print(*describe_newest_snapshot(catalog, stack, time.time()), sep="\n")
+    if has_survivors:
+        print(f"It is stored at {catalog.newest}")
+        return
     if stack.parameters.has_tls:
         print(NEW_AUTHORITY_WARNING)
     command = _format_restore_command(stack, catalog.newest, options)
-    print(f"This creates the cluster again from its newest snapshot:\n{command}")
+    if has_survivors is None:
+        print(f"{_SURVIVORS_WARNING} This creates a separate cluster from the newest snapshot:\n{command}")
+    else:
+        print(f"This creates the cluster again from its newest snapshot:\n{command}")
 
 
-def describe_how_to_restore_later(stack: Stack, options: str) -> str:
+def describe_how_to_restore_later(stack: Stack, options: str, *, has_survivors: bool | None) -> str:
     """Return what an interrupted command says instead of the restore command. The parameters go with the stack."""
-    if not (stack.was_created and (bucket := stack.outputs.get("SnapshotsBucket"))):
+    if has_survivors or not (stack.was_created and (bucket := stack.outputs.get("SnapshotsBucket"))):
         return ""
+    warning = f"{_SURVIVORS_WARNING} " if has_survivors is None else ""
     return (
-        "The newest snapshot has not been looked up. To create the cluster again, choose one in"
+        f"{warning}The newest snapshot has not been looked up. To create the cluster again, choose one in"
         f" s3://{bucket}/{stack.cluster_name}/{SNAPSHOTS_PREFIX}, and put its URI into this command:\n"
         + _format_restore_command(stack, "SNAPSHOT", options)
     )

@@ -237,6 +237,23 @@ AWS_ERROR_ADVICE = (
         " hours, and deploy again.",
     ),
     Advice(
+        ("AWS::Logs::LogGroup…already exists", "/aws/lambda/…already exists"),
+        "The log group may be left from an earlier stack of this name. If no stack uses it, and you do not need its"
+        " logs, delete it in the CloudWatch console. Otherwise, or if a policy forbids that, give the new stack another"
+        " name.",
+    ),
+    Advice(
+        (
+            "s3:PutObject…explicit deny in a service control policy",
+            "s3:PutObject…explicit deny in a resource control policy",
+        ),
+        "Your organization forbids this upload, and no grant overrides that. Its policy may demand an encryption"
+        " header, which most of the stack's uploads lack. Ask its administrator to [exempt the stack's roles by a"
+        " pattern](../incidents/missing-permission.md#exempt-the-roles-from-a-policy), because each creation gives"
+        " them new names.",
+        is_denial=True,
+    ),
+    Advice(
         (
             "explicit deny in a service control policy",
             "explicit deny in a resource control policy",

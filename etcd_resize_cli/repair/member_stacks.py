@@ -16,18 +16,23 @@ from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
 
-def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_owned: bool = False) -> bool:
+def delete_orphaned_member_stacks(
+    account: Account, stack: Stack, *, include_owned: bool = False, include_watch: bool = False
+) -> bool:
     """Delete the member stacks that a rollback could not delete, and return whether there were any to delete.
 
     This also deletes their instances, network interfaces and DNS records. These stacks are no longer resources of
     the parent stack, but they block its deletion. A stack is skipped while its instance has termination protection,
     because its member may still vote. With ``include_owned``, also delete the member stacks that the parent still
-    owns and failed to delete.
+    owns and failed to delete. Its stack ``Watch`` also needs ``include_watch``, because a forced deletion of that
+    stack can leave log groups behind.
     """
     client, ec2 = account.client("cloudformation"), account.client("ec2")
     unprotected_stacks = [
         nested
-        for nested in _find_member_stacks_that_failed_to_delete(client, stack, include_owned=include_owned)
+        for nested in _find_member_stacks_that_failed_to_delete(
+            client, stack, include_owned=include_owned, include_watch=include_watch
+        )
         if not any(
             is_protection_enabled(ec2, instance, "DisableApiTermination")
             for instance in list_owned_instance_ids(account, stack, parse_stack_name(nested))
@@ -54,11 +59,14 @@ def has_member_without_function(account: Account, stack: Stack) -> bool:
     return any(build_retain_option(account, stack, nested) for nested in failed)
 
 
-def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
+def _find_member_stacks_that_failed_to_delete(
+    client: Any, stack: Stack, *, include_owned: bool, include_watch: bool = False
+) -> list[str]:
     """Return the IDs of the stack's nested stacks whose deletion has failed.
 
-    A nested stack that is still a resource of the parent is included only with ``include_owned``. Those that are older
-    than the parent were left by an earlier stack of the same name, and are never included.
+    A nested stack that is still a resource of the parent is included only with ``include_owned``, and ``Watch`` also
+    needs ``include_watch``. Those that are older than the parent were left by an earlier stack of the same name, and
+    are never included.
     """
     summaries = paginate(
         client, "list_stacks", "StackSummaries", StackStatusFilter=[StackStatus.DELETE_FAILED]
@@ -66,9 +74,9 @@ def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, incl
     failed = [
         summary["StackId"] for summary in summaries if not stack.was_created_after(summary["CreationTime"])
     ]
-    owned = {resource.get("PhysicalResourceId") for resource in list_stack_resources(client, stack.id)}
-    return [
-        nested
-        for nested in failed
-        if is_nested_stack(stack.id, nested) and (include_owned or nested not in owned)
-    ]
+    excluded = {
+        resource.get("PhysicalResourceId")
+        for resource in list_stack_resources(client, stack.id)
+        if not include_owned or (resource["LogicalResourceId"] == "Watch" and not include_watch)
+    }
+    return [nested for nested in failed if is_nested_stack(stack.id, nested) and nested not in excluded]

@@ -80,3 +80,9 @@ def test_reported_denial_and_other_errors_cause_no_warning(
     assert not denials.format_denial(fail_call(account, "s3 head_bucket", "404", Bucket="missing"))
     denials.warn_about_skipped_steps()
     assert not capsys.readouterr().err
+
+
+def test_upload_that_the_organization_forbids_leads_to_an_exemption(account: Account) -> None:
+    message = "User: ann is not authorized to perform: s3:PutObject with an explicit deny in a service control policy"
+    error = fail_call(account, "s3 put_object", "AccessDenied", message, Bucket="uploads", Key="key")
+    assert "missing-permission.md#exempt-the-roles-from-a-policy" in denials.format_denial(error)

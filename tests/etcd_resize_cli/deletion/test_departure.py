@@ -186,7 +186,7 @@ def test_members_that_have_joined_our_cluster_are_not_forgotten_after_a_failed_d
 @pytest.mark.parametrize("record", ["history", "state"])
 def test_unreadable_record_does_not_prove_that_no_other_member_has_joined(record: str) -> None:
     account = replace(DeletableAccount("DELETE_FAILED", report=None), **{record: None})
-    assert "may lose their quorum" in read_refusal(account)
+    assert re.search("may lose their quorum.*member remove.*skip to the last step", read_refusal(account))
     assert "may lose its quorum" in account.read_prompt(FORCE)
 
 
@@ -194,3 +194,30 @@ def test_unreadable_record_does_not_prove_that_no_other_member_has_joined(record
 def test_failed_join_warns_unless_its_rollback_has_removed_the_members(status: str) -> None:
     account = DeletableAccount(status, {"ExistingEndpoints": "http://10.9.0.1:2379"}, state=None, report=None)
     assert ("may lose its quorum" in account.read_prompt(FORCE)) == (status == "ROLLBACK_FAILED")
+
+
+@pytest.mark.parametrize(
+    ("case", "conclusion"),
+    [
+        ("left", "keeps running on its other members"),
+        ("no report", "Restore a snapshot only if it is lost"),
+        ("forced", "Restore a snapshot only if it is lost"),
+        ("no other member", "This creates the cluster again"),
+    ],
+)
+def test_cluster_that_keeps_running_is_not_created_again(
+    case: str, conclusion: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    world = join_cluster(1, 1)
+    if case == "no other member":
+        del world.etcd.members[0]
+    account = replace(DeletableAccount.observe(world), instances={})
+    account.store_last_snapshot()
+    if case == "no report":
+        account.status, account.report = "DELETE_FAILED", None
+    elif case == "forced":
+        account.trial_error = "S3 denies it"
+    account.run_delete(*([FORCE] if case == "forced" else []))
+    output = capsys.readouterr().out
+    assert conclusion in output
+    assert ("etcd-resize restore" in output) == (case != "left")

@@ -175,3 +175,18 @@ def test_each_form_of_a_denial_leads_to_the_page(message: str, expected: str) ->
 def test_denial_that_a_function_has_translated_gets_no_second_remedy() -> None:
     message = "assumed-role/etcd-ProviderRole-1/A is not authorized to perform: route53:GetChange"
     assert look_up_remedy(str(build_denial(message, message))).remedy == ""
+
+
+@pytest.mark.parametrize("policy", ["service control policy", "resource control policy"])
+def test_upload_that_the_organization_forbids_leads_to_an_exemption(policy: str) -> None:
+    message = f"The role is not authorized to perform: s3:PutObject with an explicit deny in a {policy}"
+    remedy = look_up_remedy(str(build_denial(message, message))).remedy
+    assert "exempt the stack's roles by a pattern" in remedy
+    assert "--region" not in remedy
+
+
+def test_log_group_of_an_earlier_stack_has_a_way_out_without_its_deletion() -> None:
+    message = (
+        "Resource of type 'AWS::Logs::LogGroup' with identifier '/aws/lambda/etcd-etcd-net' already exists."
+    )
+    assert "give the new stack another name" in look_up_remedy(message).remedy

@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from textwrap import dedent, indent
 
@@ -124,3 +125,37 @@ def test_own_boundary_must_also_allow_what_the_service_role_needs(
     desk.run_verbatim([format_creation_command(world)])
     assert world.playground.get_stack_parameters("etcd")["PermissionsBoundary"] == boundary
     world.wait_for_healthy_voters(1)
+
+
+def test_advice_finishes_a_deletion_although_keys_and_log_groups_are_protected(
+    world: World, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    iam, logs = world.playground.client("iam"), world.playground.client("logs")
+    statement = {
+        "Effect": "Deny",
+        "Action": ["kms:ScheduleKeyDeletion", "logs:DeleteLogGroup"],
+        "Resource": "*",
+    }
+    document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    policy = iam.create_policy(PolicyName="company", PolicyDocument=document)["Policy"]["Arn"]
+    install_shared_build(world.playground, tmp_path_factory)
+    desk = DocShell(world, tmp_path / "desk")
+    desk.run_verbatim([f"etcd-resize role --yes ManagedPolicyArns={policy}", format_creation_command(world)])
+
+    page = (ROOT / "docs/incidents/missing-permission.md").read_text(encoding="utf-8")
+    (condition,) = map(json.loads, re.findall(r"```json\n(.*?)```", page, re.DOTALL))
+    pattern = condition["ArnNotLike"]["aws:PrincipalArn"].replace("123456789012", "000000000000")
+    functions = world.playground.client("lambda").list_functions()["Functions"]
+    assert {fnmatchcase(function["Role"], pattern) for function in functions} == {True}
+
+    failure = desk.run_verbatim(["! etcd-resize delete --yes"])
+    (command,) = re.findall(r"^  (etcd-resize .*--without-snapshot.*)$", failure, re.MULTILINE)
+    for advice in (desk.run_verbatim([line]) for line in ("! etcd-resize status", "etcd-resize why")):
+        assert "instances may still have" not in advice
+        assert re.search("Next: .*delete --without-snapshot", advice), advice
+    output = desk.run_verbatim([f"{command} --yes"])
+    assert not world.exists
+    groups = {group["logGroupName"] for group in logs.describe_log_groups()["logGroups"]}
+    assert "/aws/lambda/etcd-etcd-health" in groups
+    assert set(re.findall(r"- AWS::Logs::LogGroup (\S+)", failure)) == groups
+    assert set(re.findall(r"The AWS::Logs::LogGroup (\S+) stays", output)) == groups
