@@ -18,3 +18,7 @@ class CommandError(Exception):
 
 class UpdateError(CommandError):
     """A change of a stack that has failed, or that its state rules out. The advice of ``status`` follows it."""
+
+
+class FunctionOutageError(CommandError):
+    """The failure of a Lambda function that could not reach AWS or the proxy function."""

@@ -12,10 +12,10 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
+from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, request_tokens
 from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud import denials, outages
 from etcd_resize_cli.errors import CommandError
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
@@ -28,7 +28,7 @@ FREE_TIER_CLIENT_CONFIG = Config(connect_timeout=3, read_timeout=5, retries={"to
 RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
 """The configuration for all other services. It retries often, because CloudFormation throttles requests."""
 FAILED_ZONE_ATTEMPTS = 3
-"""How often a call is attempted that fails because of the instance's zone. All eight attempts would take a minute."""
+"""How often a call is attempted that fails because of the instance's zone. A repair must not wait for that zone."""
 
 
 def _limit_retries_in_failed_zone(
@@ -62,6 +62,7 @@ class Account:
         self._profile = profile
         self._session = boto3.Session(profile_name=profile or None, region_name=chosen_region)
         denials.register_handlers(self._session.events)
+        request_tokens.register_handlers(self._session.events)
         self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
 
     @property
@@ -92,6 +93,7 @@ class Account:
             return enable_tcp_keepalive(client)
         config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)
+        client.meta.events.register("needs-retry", outages.get_outage_retry_delay)
         if service == "s3":
             client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         if service == "ec2":

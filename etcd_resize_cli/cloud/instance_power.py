@@ -10,7 +10,7 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
-from etcd_resize_cli.cloud import power_failures
+from etcd_resize_cli.cloud import outages, power_failures
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import poll_until
@@ -65,7 +65,8 @@ def start_instance(account: Account, instance: str) -> None:
 def _request_start(account: Account, instance: str) -> None:
     """Ask EC2 to start an instance, and retry while the instance is still stopping."""
     ec2 = account.client("ec2")
-    _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
+    with outages.retry_each_call():  # A lost connection must not leave the instance stopped.
+        _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
 
 
 def stop_instance(account: Account, instance: str, timeout_seconds: float = STOP_TIMEOUT_SECONDS) -> None:
@@ -75,7 +76,8 @@ def stop_instance(account: Account, instance: str, timeout_seconds: float = STOP
         retryable_codes = ("OperationNotPermitted", "UnsupportedOperation")
         _retry_on_error_codes(lambda: ec2.stop_instances(InstanceIds=[instance]), *retryable_codes)
         waiter_config = {"Delay": 5, "MaxAttempts": int(timeout_seconds // 5) + 1}
-        ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=waiter_config)
+        with outages.retry_each_call():
+            ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=waiter_config)
 
 
 @contextmanager
@@ -95,7 +97,8 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
     try:
         yield
     finally:
-        set_stop_protection(ec2, instance, is_enabled=True)
+        with outages.retry_each_call():
+            set_stop_protection(ec2, instance, is_enabled=True)
 
 
 def set_stop_protection(ec2: Any, instance: str, *, is_enabled: bool) -> None:

@@ -12,6 +12,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize import errors
 from etcd_resize.aws import is_outage_error
+from etcd_resize.aws.retries import UNSENT_REQUEST_ERRORS
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.operation import FunctionOperation, ResponseT
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
@@ -23,10 +24,11 @@ from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.errors import CommandError, FunctionOutageError
 
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
 """The pauses before the retries of an invocation that only reads."""
+LOST_RESPONSE_NOTE = "The function may be running the request. Run etcd-resize status before you try again."
 
 
 def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:
@@ -53,7 +55,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
         text = payload.get("errorMessage", payload)
         error = getattr(errors, payload.get("errorType", ""), None)
         if isinstance(error, type) and issubclass(error, errors.EtcdResizeError):
-            raise CommandError(text, error.kind, error.command)
+            is_outage = issubclass(error, errors.Unavailable | errors.Unreached)
+            raise (FunctionOutageError if is_outage else CommandError)(text, error.kind, error.command)
         if payload.get("errorType") == "Unbuilt":
             raise CommandError(f"{function} failed: {text}", "unbuilt")
         raise CommandError(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
@@ -87,6 +90,11 @@ def send_request(account: Account, stack: Stack, request: FunctionOperation[Resp
     except CommandError as error:
         if error.kind == "invalid" and request.may_need_upgrade:
             raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
+        raise
+    except (BotoCoreError, ClientError) as error:
+        is_read = request.is_read_only or isinstance(request, ReadHealthReport)
+        if is_outage_error(error) and not (is_read or isinstance(error, UNSENT_REQUEST_ERRORS)):
+            error.add_note(LOST_RESPONSE_NOTE)
         raise
     for key in request.refusal_keys:
         if key in response:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from datetime import UTC, datetime
+from functools import partial
 from itertools import takewhile
 from typing import TypeVar
 
@@ -18,6 +19,7 @@ from etcd_resize.model.stack_status import Phase, StackStatus
 from etcd_resize_cli.cloud import denials, events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import StepReader, format_progress_line
+from etcd_resize_cli.cloud.outages import OUTAGE_TIMEOUT_SECONDS, read_through_outage
 from etcd_resize_cli.cloud.stacks import Stack, describe_stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
@@ -60,23 +62,24 @@ class StackWatcher:
         return its status. Raise CommandError if no operation starts.
         """
         cleanup_deadline, resting_since = math.inf, 0.0
+        describe = partial(describe_stack, self._account, self._stack.id)
         with self._console.status(self._stack.name) as spinner:
             while True:
                 previous_status = self._stack.status
                 # A new stack initially has no parameters.
-                self._stack = describe_stack(self._account, self._stack.id) or self._stack
-                self._print_new_progress()
-                status, seconds = events.find_operation_status(self._statuses), time.time() - self._start_time
+                self._stack = read_through_outage(describe) or self._stack
+                seconds = time.time() - self._start_time
                 if self._stack.is_changing or self._stack.status != previous_status:
                     resting_since = seconds
+                is_overdue = seconds - resting_since > OPERATION_START_TIMEOUT_SECONDS
+                # The next poll makes up for unreadable events, unless this poll is the last.
+                self._print_new_progress(outage_timeout=OUTAGE_TIMEOUT_SECONDS if is_overdue else 0)
+                status = events.find_operation_status(self._statuses)
                 if status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
                     cleanup_deadline = min(cleanup_deadline, seconds + cleanup_timeout)
                 if (status and not status.is_changing) or seconds > cleanup_deadline:
                     break
-                if (
-                    self._stack.status == StackStatus.DELETE_COMPLETE
-                    or seconds - resting_since > OPERATION_START_TIMEOUT_SECONDS
-                ):
+                if self._stack.status == StackStatus.DELETE_COMPLETE or is_overdue:
                     status = self._get_status_without_final_event()
                     break
                 wait_text = f": {self._steps.wait_reason}" if self._steps.wait_reason else ""
@@ -123,12 +126,12 @@ class StackWatcher:
         self._print_new_progress()
         return future.result()
 
-    def _print_new_progress(self) -> None:
+    def _print_new_progress(self, outage_timeout: float = 0) -> None:
         """Print the new stack events and the new steps in the provider Lambda function's log, oldest first."""
         lines: list[tuple[datetime, str]] = []
         with denials.skip_on_error(PROGRESS_PURPOSE):
             for stack in list(self._followed_stacks):
-                for event in self._fetch_new_events(stack):
+                for event in read_through_outage(partial(self._fetch_new_events, stack), outage_timeout):
                     self._track_status_and_nested_stacks(stack, event)
                     is_rolling_back = any(
                         status.is_in_rollback or status.phase == Phase.ROLLED_BACK
@@ -170,10 +173,17 @@ class StackWatcher:
 
 
 def poll_until(
-    condition: Callable[[], bool], timeout_seconds: float, interval_seconds: float = POLL_INTERVAL_SECONDS
+    condition: Callable[[], bool],
+    timeout_seconds: float,
+    interval_seconds: float = POLL_INTERVAL_SECONDS,
+    *,
+    outage_timeout: float = OUTAGE_TIMEOUT_SECONDS,
 ) -> bool:
-    """Poll until ``condition`` returns true or the timeout expires, and return whether the condition was met."""
+    """Poll until ``condition`` returns true or the timeout expires, and return whether the condition was met.
+
+    If ``condition`` fails because of an outage, it is retried for ``outage_timeout`` seconds, even past the timeout.
+    """
     deadline = time.monotonic() + timeout_seconds
-    while not (is_met := condition()) and time.monotonic() < deadline:
+    while not (is_met := read_through_outage(condition, outage_timeout)) and time.monotonic() < deadline:
         time.sleep(interval_seconds)
     return is_met

@@ -16,7 +16,7 @@ from etcd_resize.aws import build_update_parameters, format_tags, get_error_code
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials, image_parameter, networks
+from etcd_resize_cli.cloud import denials, image_parameter, networks, outages
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -295,6 +295,7 @@ class StackChanger:
         try:
             with (
                 report_if_interrupted(note),
+                outages.retry_each_call(),
                 self.console.status(f"{self.name}: CloudFormation compares the change with the stack"),
             ):
                 client.get_waiter("change_set_create_complete").wait(
@@ -331,7 +332,7 @@ class StackChanger:
             )
             self._print_samconfig_drift(drift)
             return None
-        watcher = StackWatcher(self.account, pending_stack, self.console)
+        watcher = outages.read_through_outage(lambda: StackWatcher(self.account, pending_stack, self.console))
         try:
             client.execute_change_set(ChangeSetName=change_set["Id"])
         except ClientError as error:
@@ -347,8 +348,9 @@ class StackChanger:
         ):
             self._wait_for_success(watcher, pending_stack)
         self._print_samconfig_drift(drift)
-        self._set_termination_protection(pending_stack)
-        updated_stack = get_cluster_stack(self.account, pending_stack.id)
+        with outages.retry_each_call():
+            self._set_termination_protection(pending_stack)
+        updated_stack = outages.read_through_outage(lambda: get_cluster_stack(self.account, pending_stack.id))
         if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
             self.echo(f"Warning: {warnings}")
         return updated_stack

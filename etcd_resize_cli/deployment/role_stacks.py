@@ -15,7 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud import denials, outages
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.roles import (
@@ -224,15 +224,16 @@ def _deploy_role_stack(
     if tags:
         arguments["Tags"] = format_tags({**parse_tags(stack.options if stack else {}), **tags})
     if stack is None:  # All clusters need this stack, so protect it against accidental deletion.
-        created = client.create_stack(
-            StackName=format_role_stack_name(prefix), EnableTerminationProtection=True, **arguments
-        )
+        name = format_role_stack_name(prefix)
+        created = client.create_stack(StackName=name, EnableTerminationProtection=True, **arguments)
+        stack_id = created.get("StackId", name)  # The response to a repeated request can lack the ID.
         try:
-            client.get_waiter("stack_create_complete").wait(
-                StackName=created["StackId"], WaiterConfig={"Delay": 2, "MaxAttempts": 300}
-            )
+            with outages.retry_each_call():
+                client.get_waiter("stack_create_complete").wait(
+                    StackName=stack_id, WaiterConfig={"Delay": 2, "MaxAttempts": 300}
+                )
         except WaiterError as error:
-            raise CommandError(explain_last_failure(account, created["StackId"])) from error
+            raise CommandError(explain_last_failure(account, stack_id)) from error
         return
     # A waiter of boto3 could report the result of the previous operation.
     watcher = StackWatcher(account, stack)

@@ -195,7 +195,7 @@ def _poll_health(
         return not any(assess_slowness(assess_cluster(report)).delayed for report in reports[-2:])
 
     try:
-        poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS)
+        poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS, outage_timeout=0)
     except CommandError as error:
         return [], errors.Problem(error.kind, str(error), command=error.command)
     except (BotoCoreError, ClientError) as error:

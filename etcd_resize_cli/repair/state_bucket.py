@@ -108,10 +108,21 @@ class StateBucket:
         except ClientError as error:
             if get_error_code(error) not in CONDITION_FAILED_CODES:
                 raise
-            raise CommandError(
-                f"{key} has changed in the meantime, so it was not overwritten: run etcd-resize repair again"
-            ) from error
+            # After a lost response, boto3 repeats the write, and S3 rejects the repetition.
+            if not self._has_content(key, body):
+                raise CommandError(
+                    f"{key} has changed in the meantime, so it was not overwritten: run etcd-resize repair again"
+                ) from error
         self.__dict__.pop("object_histories", None)  # The cached histories lack the new version.
+
+    def _has_content(self, key: str, body: bytes) -> bool:
+        """Return whether an object exists now, and has this content."""
+        try:
+            return bool(self._s3.get_object(Bucket=self._bucket, Key=key)["Body"].read() == body)
+        except ClientError as error:
+            if get_error_code(error) != "NoSuchKey":
+                raise
+            return False
 
     def undelete_objects(self, deleted: Iterable[ObjectHistory]) -> None:
         """Undelete objects by removing their delete markers."""

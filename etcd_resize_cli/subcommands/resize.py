@@ -75,7 +75,7 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
         denials.skip_on_error("check the members' health", CommandError),
         create_console().status("checking the members"),
     ):
-        poll_until(are_all_voters_healthy, observation.WARM_UP_SECONDS)
+        poll_until(are_all_voters_healthy, observation.WARM_UP_SECONDS, outage_timeout=0)
     if down:
         raise UpdateError(
             f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"

@@ -15,7 +15,7 @@ from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize.model.text import add_stack_option
 from etcd_resize_cli.assignments import split_words
-from etcd_resize_cli.cloud import config_folder, stacks
+from etcd_resize_cli.cloud import config_folder, outages, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import StackFailure
 from etcd_resize_cli.cloud.stacks import (
@@ -35,6 +35,7 @@ from etcd_resize_cli.diagnosis import (
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.json_status import build_status_document
 from etcd_resize_cli.diagnosis.progress import ProgressPrinter, fetch_current_step
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
@@ -133,19 +134,29 @@ def _has_settled(verdict: ClusterVerdict, arguments: argparse.Namespace) -> bool
     return verdict.is_healthy and not (arguments.wait and verdict.situation.is_changing)
 
 
+def _observe_once(
+    account: Account, name: str, *, for_scripts: bool
+) -> tuple[Stack, Situation, list[StackFailure]]:
+    """Describe the stack and observe its cluster. Raise CommandError if the stack is not a cluster."""
+    stack = stacks.get_stack(account, name)
+    with ThreadPoolExecutor() as pool:
+        type_check = pool.submit(stacks.require_cluster_stack, account, stack)
+        try:
+            return stack, *observation.observe_stack(account, stack, for_scripts=for_scripts)
+        finally:
+            type_check.result()  # If the stack is not a cluster, that explains any other error.
+
+
 def _observe_until_healthy(
     account: Account, name: str, arguments: argparse.Namespace
 ) -> tuple[Stack, ClusterVerdict, list[StackFailure]]:
     """Observe the stack, repeat that for up to ``--wait`` seconds until it is healthy, and return the last result."""
     deadline, last_headline, progress = time.monotonic() + arguments.wait, "", ProgressPrinter(account)
+    outage_timeout = 0.0  # Without a network, the first observation fails at once.
     while True:
-        stack = stacks.get_stack(account, name)
-        with ThreadPoolExecutor() as pool:
-            type_check = pool.submit(stacks.require_cluster_stack, account, stack)
-            try:
-                situation, failures = observation.observe_stack(account, stack, for_scripts=arguments.json)
-            finally:
-                type_check.result()  # If the stack is not a cluster, that explains any other error.
+        stack, situation, failures = outages.read_through_outage(
+            lambda: _observe_once(account, name, for_scripts=arguments.json), outage_timeout
+        )
         verdict = judge_cluster(
             dataclasses.replace(situation, options=read_global_options(arguments).format_target())
         )
@@ -165,6 +176,7 @@ def _observe_until_healthy(
                 f"Waiting for up to {seconds_left:.0f} s more ({stack.status}). {headline}", file=sys.stderr
             )
         last_headline = headline
+        outage_timeout = min(outages.OUTAGE_TIMEOUT_SECONDS, seconds_left)
         time.sleep(min(WAIT_INTERVAL_SECONDS, seconds_left))
 
 

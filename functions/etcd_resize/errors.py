@@ -174,6 +174,10 @@ class Forbidden(Refused):
     kind = "denied"
 
 
+class Unavailable(Refused):
+    """A call to AWS has got no response, a server error or throttling. A later attempt may succeed."""
+
+
 class Missing(Refused):
     """Objects of the stored state have been deleted from the bucket.
 

@@ -18,10 +18,19 @@ from typing import Any, TypeVar
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, ParamValidationError
-from botocore.exceptions import ConnectionError as BotoConnectionError
+from botocore.exceptions import BotoCoreError, ClientError, IncompleteReadError, ParamValidationError
 
-from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Problem, Refused, Retryable
+from etcd_resize.aws import request_tokens
+from etcd_resize.aws.retries import NETWORK_ERRORS, get_outage_retry_delay
+from etcd_resize.errors import (
+    REPORT_BUG_REMEDY,
+    RETRY_LATER_REMEDY,
+    Forbidden,
+    Problem,
+    Refused,
+    Retryable,
+    Unavailable,
+)
 from etcd_resize.model.denials import DenialHint, build_denial, remove_encoded_message
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.stack_status import StackStatus
@@ -59,20 +68,26 @@ ACCESS_DENIED_CODES = {
 }
 
 
-def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttling: bool = False) -> Any:
-    """Return a cached property that creates a boto3 client on first use.
+def create_client(
+    service: str, config: Config = CLIENT_CONFIG, *, retry_throttling: bool = False, fail_fast: bool = False
+) -> Any:
+    """Create a boto3 client that retries its calls during a short outage, unless ``fail_fast`` is set.
 
     With ``retry_throttling``, the client retries a throttled call for ten more seconds. AWS applies its rate limits
     to the whole account, and CloudFormation itself makes many calls during an update.
     """
+    client = boto3.client(service, config=config)
+    request_tokens.register_handlers(client.meta.events)
+    if retry_throttling:
+        client.meta.events.register("needs-retry", get_throttling_retry_delay)
+    if not fail_fast:
+        client.meta.events.register("needs-retry", get_outage_retry_delay)
+    return client
 
-    def create_client(_: object) -> Any:
-        new_client = boto3.client(service, config=config)
-        if retry_throttling:
-            new_client.meta.events.register("needs-retry", get_throttling_retry_delay)
-        return new_client
 
-    return cached_property(create_client)
+def lazy_client(service: str, config: Config = CLIENT_CONFIG, **options: bool) -> Any:
+    """Return a cached property that calls ``create_client`` on first use."""
+    return cached_property(lambda _: create_client(service, config, **options))
 
 
 def get_throttling_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
@@ -95,7 +110,10 @@ def enable_tcp_keepalive(client: Any) -> Any:
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
         (socket.IPPROTO_TCP, _TCP_KEEPIDLE, KEEPALIVE_SECONDS),
     ]
-    client._endpoint.http_session._socket_options.extend(options)  # noqa: SLF001 - botocore has no public API for this
+    try:
+        client._endpoint.http_session._socket_options.extend(options)  # noqa: SLF001 - botocore has no public API for this
+    except AttributeError:  # AWS updates Lambda's botocore by itself, which must not disable the functions.
+        logger.warning("this version of botocore does not allow setting the interval of TCP keep-alive")
     return client
 
 
@@ -111,11 +129,13 @@ def translate_aws_errors(action: str, remedy: str = "", hints: Iterable[DenialHi
         if denial := translate_denial(error, action, hints):
             raise Forbidden.from_problem(denial) from error
         text = f"cannot {action}: {format_aws_error(error)}"
-        raise Refused(text, remedy or f"correct that, or {RETRY_LATER_REMEDY}") from error
+        error_type = Unavailable if is_transient_error(error) else Refused
+        raise error_type(text, remedy or f"correct that, or {RETRY_LATER_REMEDY}") from error
     except ParamValidationError as error:
         raise Refused(f"cannot {action}: the request is invalid", remedy or REPORT_BUG_REMEDY) from error
     except BotoCoreError as error:
-        raise Refused(
+        error_type = Unavailable if is_transient_error(error) else Refused
+        raise error_type(
             f"cannot {action}: AWS gave no answer ({type(error).__name__})", RETRY_LATER_REMEDY
         ) from error
 
@@ -152,9 +172,15 @@ def parse_busy_stack_status(error: Refused) -> StackStatus:
 def is_outage_error(error: BaseException) -> bool:
     """Return whether an error of boto3 is a timeout, a failed connection or a server error."""
     return (
-        isinstance(error, BotoConnectionError | HTTPClientError)
+        isinstance(error, (*NETWORK_ERRORS, IncompleteReadError))
         or _get_http_status(error) >= HTTPStatus.INTERNAL_SERVER_ERROR
     )
+
+
+def is_transient_error(error: BaseException) -> bool:
+    """Return whether an error of boto3 shows an outage or throttling. Lambda reports some denials as server errors."""
+    code = get_error_code(error)
+    return code in THROTTLING_CODES or (is_outage_error(error) and code not in ACCESS_DENIED_CODES)
 
 
 def is_permanent_error(error: BaseException) -> bool:

@@ -54,7 +54,7 @@ class Instances:
     """A client for the EC2 instances of the members."""
 
     _ec2 = lazy_client("ec2", retry_throttling=True)
-    _fast_failing_ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG)
+    _fast_failing_ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG, fail_fast=True)
 
     def describe_image(self, image: str) -> ImageDescription:
         """Return EC2's description of an image. Raises Refused if the image does not exist."""
@@ -309,9 +309,9 @@ _creation_time_cache: dict[str, float] = {}
 class Images:
     """A client that looks up the members' images, and the image that new members get."""
 
-    _cloudformation = lazy_client("cloudformation", _FAST_FAIL_CONFIG)
-    _ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG)
-    _ssm = lazy_client("ssm", _FAST_FAIL_CONFIG)
+    _cloudformation = lazy_client("cloudformation", _FAST_FAIL_CONFIG, fail_fast=True)
+    _ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG, fail_fast=True)
+    _ssm = lazy_client("ssm", _FAST_FAIL_CONFIG, fail_fast=True)
 
     def get_newest_image_id(self, stack: str, *, bypass_cache: bool = False) -> str:
         """Return the ID of the AMI that new members would get.

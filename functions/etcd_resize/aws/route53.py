@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import CLIENT_CONFIG, get_error_code, lazy_client, paginate, translate_aws_errors
+from etcd_resize.aws import (
+    CLIENT_CONFIG,
+    create_client,
+    get_error_code,
+    lazy_client,
+    paginate,
+    translate_aws_errors,
+)
 from etcd_resize.aws.queries import (
     ZONE_NOT_FOUND_CODE,
     build_change_batch,
@@ -24,7 +30,7 @@ _CLIENT_CONFIG = CLIENT_CONFIG.merge(Config(read_timeout=5))
 def list_vpc_zones(vpc: str, region: str) -> list[ZoneSummary]:
     """Return the private hosted zones that are associated with a VPC. Raise Refused if the call fails."""
     with translate_aws_errors(f"list the hosted zones of {vpc}"):
-        return list_private_zones(boto3.client("route53", config=_CLIENT_CONFIG), vpc, region)
+        return list_private_zones(create_client("route53", _CLIENT_CONFIG), vpc, region)
 
 
 class ZoneNotEmpty(Refused):
@@ -37,7 +43,7 @@ class HostedZone:
     Route 53 accepts one change of a zone at a time, and rejects other changes for a moment.
     """
 
-    _route53 = lazy_client("route53", _CLIENT_CONFIG)
+    _route53 = lazy_client("route53", _CLIENT_CONFIG, fail_fast=True)
 
     def __init__(self, zone_id: str) -> None:
         self._id = zone_id

@@ -20,6 +20,7 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from etcd_resize.aws.bucket import SnapshotUploadStore
+from etcd_resize.aws.retries import limit_retries
 from etcd_resize.errors import (
     REPORT_BUG_REMEDY,
     LearnerBehind,
@@ -581,6 +582,7 @@ def _get_proxy() -> EtcdProxy:
     return EtcdProxy(EtcdClient, AgentClient(), _upload_snapshot, time)
 
 
+@limit_retries()
 def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:
     """Execute the etcd or instance operation that another Lambda function requests.
 

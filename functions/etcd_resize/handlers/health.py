@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -20,12 +21,14 @@ from aws_lambda_powertools import Logger
 from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize.aws import heartbeat
+from etcd_resize.aws.retries import RETRY_SECONDS, limit_retries
 from etcd_resize.certificates.issuing import read_certificate_expiries
 from etcd_resize.engine import new_members
-from etcd_resize.engine.services import create_services
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.services import create_services as create_common_services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
-from etcd_resize.etcd import releases
+from etcd_resize.etcd import published, releases
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
@@ -49,6 +52,15 @@ from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.snapshots import SnapshotCheckResult
 from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
 from etcd_resize.model.text import format_command, protect_operand
+
+RELEASE_LOOKUP_TIMEOUT_SECONDS = 3.0
+"""How long one check may look for newer releases of etcd. The next check continues the search."""
+
+
+def create_services() -> Services:
+    """Create services in which a slow GitHub cannot keep the check from sending its metrics."""
+    look_up = partial(published.fetch_newer_releases_cached, timeout=RELEASE_LOOKUP_TIMEOUT_SECONDS)
+    return replace(create_common_services(), find_published_releases=look_up)
 
 
 def check_cluster_health(
@@ -233,6 +245,7 @@ def _add_ami_details(stack: ManagedStack, observed: Observations) -> Observation
         return replace(observed, image_lookup_problem=reason.problem)
 
 
+@limit_retries(total_seconds=RETRY_SECONDS)
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the cluster's health, start any automatic member replacement, and return the health report.
 

@@ -25,6 +25,7 @@ from uuid import uuid4
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.bucket import StateStore
+from etcd_resize.aws.retries import limit_retries
 from etcd_resize.aws.route53 import HostedZone, ZoneNotEmpty
 from etcd_resize.aws.vpc import NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
@@ -98,6 +99,7 @@ class _ZoneDeletionBlocked(Forbidden):
     """A denial has left records in the stack's hosted zone, whose deletion will fail without naming that cause."""
 
 
+@limit_retries()
 def handler(event: object, context: Any) -> None:
     """Handle a CloudFormation event for one of the network's custom resources, and send the response.
 

@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from etcd_resize.aws.retries import limit_retries
 from etcd_resize.engine.etcd_archive import download_etcd_archive_preferring_mirror
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
 from etcd_resize.engine.stack import ManagedStack
@@ -289,6 +290,7 @@ def _measure_resident_memory_bytes() -> int:
     return (resident - file_backed) * os.sysconf("SC_PAGE_SIZE")
 
 
+@limit_retries()
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the newest snapshot, or report the size of its key prefixes for ``{"action": "prefixes"}``."""
     stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import time
@@ -21,7 +22,7 @@ from etcd_resize.model.name_check import NameLookup
 
 REACHABILITY_TIMEOUT_SECONDS = 3.0
 """How long the test connection to a download URL may take."""
-RETRY_DELAYS_SECONDS = (0.2, 1.0)
+RETRY_DELAYS_SECONDS = (1.0, 4.0)
 """The pauses before the retries of a read."""
 LOOKUP_ATTEMPTS = 3
 """How often the lookup of a name must fail before that counts as evidence. A single lookup can get lost."""
@@ -71,15 +72,19 @@ def check_urls_reachable(urls: Iterable[str]) -> None:
             raise Refused(f"new instances cannot reach {host} {subnets}", remedy) from error
 
 
-def retry_read(read: Callable[[], _T]) -> _T:
-    """Return the result of a request that changes nothing, and retry it after a timeout, a reset or a server error."""
+def retry_read(read: Callable[[], _T], deadline: float = math.inf) -> _T:
+    """Return the result of a request that changes nothing, and retry it after a timeout, a reset or a server error.
+
+    No retry begins after ``deadline``, which is a value of ``time.monotonic``.
+    """
     for delay in RETRY_DELAYS_SECONDS:
         try:
             with close_error_response():
                 return read()
         except OSError as error:
             cause = getattr(error, "reason", error)  # urllib wraps the errors of a connection.
-            if not (_is_server_error(error) or isinstance(cause, TimeoutError | ConnectionResetError)):
+            is_transient = _is_server_error(error) or isinstance(cause, TimeoutError | ConnectionResetError)
+            if not is_transient or time.monotonic() + delay >= deadline:
                 raise
         time.sleep(delay)
     with close_error_response():

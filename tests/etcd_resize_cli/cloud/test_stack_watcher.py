@@ -14,7 +14,7 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize_cli.cloud import denials, function_logs, stack_watcher, stacks
+from etcd_resize_cli.cloud import denials, function_logs, outages, stack_watcher, stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.errors import CommandError
@@ -38,7 +38,7 @@ class LaggingCloudFormation:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *history: str, lag: float = 30) -> None:
         self.now, self.lag, self.are_events_throttled = 1_000_000.0, lag, False
         self._changes: list[tuple[float, str]] = []
-        for module in (stacks, stack_watcher):
+        for module in (outages, stacks, stack_watcher):
             monkeypatch.setattr(
                 module, "time", SimpleNamespace(time=self.time, monotonic=self.time, sleep=self.sleep)
             )

@@ -200,6 +200,10 @@ def test_state_is_written_only_if_it_is_unchanged_since_the_plan() -> None:
     stored_state, s3 = create_stored_state({STATE_KEY: ["new", "old"], SETTINGS_KEY: ["only"]})
     (repair,) = stored_state.plan_repairs()
     s3.put_object.side_effect = ClientError({"Error": {"Code": "PreconditionFailed"}}, "PutObject")
+    repair.perform()  # The object has the intended content, so only the response to the first attempt was lost.
+    s3.get_object.side_effect = lambda **query: {
+        "Body": io.BytesIO(b"{}" if "VersionId" in query else b"rival")
+    }
     with pytest.raises(CommandError, match=r"state\.json has changed in the meantime"):
         repair.perform()
     assert s3.put_object.call_args.kwargs["IfMatch"] == "etag-new"

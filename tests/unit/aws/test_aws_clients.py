@@ -193,10 +193,6 @@ def test_throttled_ec2_call_is_retried_for_several_seconds(aws_responses: list[t
     aws_responses += [throttled] * 100
     with pytest.raises(Refused, match="RequestLimitExceeded"):
         Instances().protect(DESIRED_MEMBER.instance)
-    aws_responses[:] = [(503, "Unavailable")] * 4
-    with pytest.raises(Refused, match="Unavailable"):
-        Instances().protect(DESIRED_MEMBER.instance)
-    assert len(aws_responses) == 1
 
 
 def test_state_of_other_release_is_read_despite_missing_or_unknown_fields(

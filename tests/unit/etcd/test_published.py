@@ -16,6 +16,8 @@ from etcd_resize.etcd.published import (
     fetch_newer_releases,
     fetch_newer_releases_cached,
 )
+from etcd_resize.handlers import health
+from tests.support.fakes.clock import FakeClock
 
 AMD64_CHECKSUM, ARM64_CHECKSUM = "a" * 64, "b" * 64
 
@@ -51,6 +53,7 @@ def github(monkeypatch: pytest.MonkeyPatch) -> FakeGitHub:
     fake = FakeGitHub()
     monkeypatch.setattr("urllib.request.urlopen", fake.open)
     monkeypatch.setattr(published, "_release_cache", {})
+    monkeypatch.setattr("etcd_resize.instance.reachability.RETRY_DELAYS_SECONDS", (0, 0))
     return fake
 
 
@@ -128,3 +131,22 @@ def test_unreachable_github_is_reported_with_reason(github: FakeGitHub) -> None:
     for call in (fetch_checksums, fetch_newer_releases):
         with pytest.raises(Refused, match=r"cannot read https://github\.com/.*timed out.*: try again later"):
             call("3.7.4")
+
+
+def test_health_check_limits_its_search_and_the_next_one_continues(
+    github: FakeGitHub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, versions = FakeClock(), [f"3.7.{patch}" for patch in range(5, 15)]
+
+    def open_slowly(url: str, timeout: float, **_: object) -> io.BytesIO:
+        clock.sleep(1)
+        return github.open(url, timeout)
+
+    monkeypatch.setattr("urllib.request.urlopen", open_slowly)
+    monkeypatch.setattr(published, "time", clock)
+    monkeypatch.setenv("BUCKET", "b")
+    github.publish(*versions)
+    look_up = health.create_services().find_published_releases
+    for count in (3, 6, 9, 10):
+        assert [*look_up("3.7.4")] == [*look_up("3.7.4")] == versions[:count]
+        clock.sleep(60)
