@@ -24,6 +24,7 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment import parameters
+from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.templates import TemplateEvaluator
 
 PLACEHOLDER_IMAGE_ID, PLACEHOLDER_ADDRESS = "ami-00000000", "10.0.0.11"
@@ -50,7 +51,7 @@ def preview_user_data(file: Path | None, assignments: Sequence[str] = ()) -> str
     ``EtcdVersion=3.7.4``. Raise InvalidRequest or Refused where a deploy would, CommandError for an invalid
     assignment, and OSError if the file cannot be read.
     """
-    base = file.read_bytes() if file else b""
+    base = read_small_file(file) if file else b""
     try:
         base_user_data.decode_document(base)
     except ValueError as error:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import yaml
 
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.samconfig import values
 
 DEFAULT_ENVIRONMENT = "default"
@@ -122,7 +123,7 @@ def _read_document(file: Path) -> tuple[str, object]:
     if file.suffix not in SUFFIXES:
         raise ValueError(f"its name must end with one of {', '.join(SUFFIXES)}")
     try:
-        text = _decode_text(file.read_bytes())
+        text = _decode_text(read_small_file(file))
         if file.suffix == ".toml":
             return text, tomllib.loads(text, parse_float=values.UnquotedScalar)
         return text, yaml.load(text, _TextLoader)  # noqa: S506 - a SafeLoader

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import argparse
 
+from etcd_resize.instance.userdata import MAX_USER_DATA_BYTES
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     get_cluster_stack,
 )
 from etcd_resize_cli.console import create_console
+from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.restart.procedure import restart_members
 from etcd_resize_cli.subcommands.parsers import parse_path
 
@@ -26,7 +28,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Restart the instances of the named members, and wait until the members are healthy."""
+    # EC2 would refuse a larger document only after the instance has stopped.
+    document = read_small_file(arguments.user_data, MAX_USER_DATA_BYTES) if arguments.user_data else None
     stack = get_cluster_stack(account, name)
-    document = arguments.user_data.read_bytes() if arguments.user_data else None
     restart_members(account, stack, arguments.members, document, create_console())
     return 0
