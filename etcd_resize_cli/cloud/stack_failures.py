@@ -6,6 +6,7 @@ Once a nested stack is deleted, CloudFormation finds its events only by stack ID
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -26,6 +27,8 @@ from etcd_resize_cli.cloud.events import (
 )
 
 UPDATE_CANCELLED_MESSAGE = "the update was cancelled, and CloudFormation has restored the earlier settings"
+REQUEST_ID_PATTERN = re.compile(r"Request ?(?:Token|ID): [^\s,;)]+", re.IGNORECASE)
+"""The parts of AWS's messages that differ between two attempts with the same cause."""
 
 
 @dataclass(frozen=True)
@@ -117,7 +120,7 @@ def _collect_failures(
             event["Timestamp"], event["StackName"], event["LogicalResourceId"], extract_error_message(event)
         )
         for failure in nested_failures or [own_failure]:
-            by_message.setdefault(failure.message, failure)
+            by_message.setdefault(REQUEST_ID_PATTERN.sub("", failure.message), failure)
     failures = list(by_message.values())
     return [
         failure for failure in failures if not CANCELLED_NESTED_STACK_PATTERN.match(failure.message)

@@ -233,3 +233,13 @@ def test_cancelled_sibling_is_not_blamed(reason: str, *, is_cause: bool) -> None
 )
 def test_advice_for_a_full_subnet_names_the_parameter(message: str) -> None:
     assert "SubnetIds" in format_failures([StackFailure(datetime.now(UTC), "etcd", "Instance", message)])
+
+
+def test_denial_is_shown_once_although_its_request_ids_differ() -> None:
+    reasons = [
+        f'Resource handler returned message: "{action} is denied (Request ID: a-{number})" (RequestToken: b-{number})'
+        for number, action in enumerate(("logs:CreateLogGroup", "logs:CreateLogGroup", "logs:TagResource"))
+    ]
+    failed = [(1, "", "AWS::Logs::LogGroup", "CREATE_FAILED", reason) for reason in reasons]
+    client = FakeStackEventsClient(root=[(0, ROOT_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""), *failed])
+    assert {failure.message for failure in find_last_failures(client, ROOT_STACK_ID)} == {*reasons[1:]}
