@@ -6,13 +6,21 @@ import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
+from etcd_resize.aws import (
+    build_update_parameters,
+    format_tags,
+    get_error_code,
+    paginate,
+    parse_busy_stack_status,
+    parse_tags,
+)
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
@@ -38,7 +46,7 @@ from etcd_resize_cli.deployment import (
     replacement,
     risks,
 )
-from etcd_resize_cli.deployment.drift import Drift
+from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
 from etcd_resize_cli.deployment.failure_report import (
     explain_last_failure,
     format_failures,
@@ -57,6 +65,7 @@ STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
 NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")
 OBSOLETE_CHANGE_SET_CODES = {"ChangeSetNotFound", "InvalidChangeSetStatus"}
 """The error codes for a change set that another change has made obsolete. Executing a change set deletes all others."""
+STACK_EXISTS_MESSAGE = "already exists and cannot be created again"
 
 
 @dataclass(frozen=True)
@@ -277,23 +286,27 @@ class StackChanger:
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
         if stack and risks.list_replaced_members(stack, requested):
             self._announce_replacement(stack, requested)
-        change_set = client.create_change_set(
-            StackName=self.name,
-            ChangeSetName=f"etcd-resize-{time.time_ns()}",
-            ChangeSetType="UPDATE" if stack else "CREATE",
-            Capabilities=STACK_CAPABILITIES,
-            Parameters=build_update_parameters(
-                requested, {*declared} & {*(stack.parameters if stack else ())}
-            ),
-            **request,
-        )
+        with self._report_concurrent_change():
+            change_set = client.create_change_set(
+                StackName=self.name,
+                ChangeSetName=f"etcd-resize-{time.time_ns()}",
+                ChangeSetType="UPDATE" if stack else "CREATE",
+                Capabilities=STACK_CAPABILITIES,
+                Parameters=build_update_parameters(
+                    requested, {*declared} & {*(stack.parameters if stack else ())}
+                ),
+                **request,
+            )
         pending_stack = stack or Stack(
             self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
         )
+        before = pending_stack.parameters
+        drift = Drift.from_update(self.name, before, requested)
         # A restore that only has members left to replace must not be repeated, because that would discard new writes.
         note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
         try:
             with (
+                self._report_concurrent_change(),
                 report_if_interrupted(note),
                 outages.retry_each_call(),
                 self.console.status(f"{self.name}: CloudFormation compares the change with the stack"),
@@ -315,10 +328,9 @@ class StackChanger:
                     else f"{self.name} needs no update."
                 )
                 self._set_termination_protection(stack)
+                self._print_samconfig_note(stack, drift, template)
                 return stack
             raise UpdateError(format_failures(failures) or reason) from error
-        before = pending_stack.parameters
-        drift = Drift.from_update(self.name, before, requested)
         for text in filter(None, (plan, *drift.describe_for_terraform(request))):
             self.echo(text)
         if self.dry_run:
@@ -331,16 +343,14 @@ class StackChanger:
                 uploaded="TemplateURL" in template,
             )
             self._print_samconfig_drift(drift)
+            previewed = replace(
+                pending_stack, parameters=before | requested, options={**pending_stack.options, **request}
+            )
+            self._print_samconfig_note(previewed, drift, template)
             return None
         watcher = outages.read_through_outage(lambda: StackWatcher(self.account, pending_stack, self.console))
-        try:
-            client.execute_change_set(ChangeSetName=change_set["Id"])
-        except ClientError as error:
-            if get_error_code(error) not in OBSOLETE_CHANGE_SET_CODES:
-                raise
-            raise CommandError(
-                f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
-            ) from error
+        with self._report_concurrent_change():
+            self._execute_change_set(change_set["Id"])
         with report_if_interrupted(
             "The stack's warnings have not been printed. When CloudFormation has finished, read its output Warnings.",
             self._describe_pending_protection(pending_stack),
@@ -353,7 +363,49 @@ class StackChanger:
         updated_stack = outages.read_through_outage(lambda: get_cluster_stack(self.account, pending_stack.id))
         if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
             self.echo(f"Warning: {warnings}")
+        self._print_samconfig_note(updated_stack, drift, template)
         return updated_stack
+
+    def _execute_change_set(self, change_set: str) -> None:
+        """Execute a change set. A refused retry is no error if the change set shows that an earlier attempt arrived."""
+        client = self.account.client("cloudformation")
+        try:
+            client.execute_change_set(ChangeSetName=change_set)
+        except ClientError as error:
+            if not error.response.get("ResponseMetadata", {}).get("RetryAttempts"):
+                raise
+            description = client.describe_change_set(ChangeSetName=change_set)
+            if not description.get("ExecutionStatus", "").startswith("EXECUTE_"):
+                raise
+
+    @contextmanager
+    def _report_concurrent_change(self) -> Iterator[None]:
+        """Raise CommandError if CloudFormation refuses a call of the block because another change has begun first."""
+        try:
+            yield
+        except (ClientError, WaiterError) as error:
+            refusal = (
+                error
+                if isinstance(error, ClientError)
+                else ClientError(error.last_response, "DescribeChangeSet")
+            )
+            if (
+                get_error_code(refusal) in OBSOLETE_CHANGE_SET_CODES
+                or parse_busy_stack_status(refusal).is_changing
+                or STACK_EXISTS_MESSAGE in str(refusal)
+            ):
+                raise CommandError(
+                    f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
+                ) from error
+            raise
+
+    def _print_samconfig_note(self, stack: Stack, drift: Drift, template: Mapping[str, Any]) -> None:
+        """Say how the samconfig file differs from the stack, if ``deploy`` has neither applied it nor warned of it."""
+        if not (self.command_line and self.command_line.subcommand == "deploy" and "TemplateURL" in template):
+            return
+        options = self.command_line.global_options
+        if not (options.chooses_environment or any(self._describe_samconfig_drift(drift))):
+            print_samconfig_note(stack, options, self.account.region)
 
     def _describe_samconfig_drift(self, drift: Drift) -> Iterator[str]:
         options = self.command_line.global_options if self.command_line else GlobalOptions()

@@ -1,19 +1,26 @@
-"""Warn if the next deployment from the user's own files would undo a change, and say what to commit."""
+"""Say what the next deployment from the user's own files would change or undo, and what to commit."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
 
+from etcd_resize.aws import parse_tags
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.text import format_command
+from etcd_resize.model.text import format_command, format_name
 from etcd_resize_cli.assignments import format_assignments
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
-from etcd_resize_cli.samconfig import selection
+from etcd_resize_cli.samconfig import selection, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
+
+USER_SETTINGS = ("region", "role_arn", "tags", "notification_arns", OVERRIDES_KEY)
+"""The settings which show that an environment is in use. The shipped samconfig file has none of them."""
 
 
 @dataclass(frozen=True)
@@ -64,11 +71,7 @@ class Drift:
         Other differences from the stack are only named, because they may be changes that wait for their deployment.
         """
         overrides = environment.parse_overrides()
-        differing = {
-            name: self.after[name]
-            for name, value in overrides.items()
-            if self.after.get(name, value) != value
-        }
+        differing = _select_differing(self.after, overrides)
         if not (undone := {name: value for name, value in differing.items() if name in self.changed}):
             return
         yield _format_warning(
@@ -78,6 +81,74 @@ class Drift:
         )
         if remaining := {name: value for name, value in differing.items() if name not in undone}:
             yield f"That line still differs from the stack, which has {_format_values(remaining)}"
+
+
+def print_samconfig_note(stack: Stack, options: GlobalOptions, region: str) -> None:
+    """Print a note to standard error if the samconfig file differs from the stack."""
+    if note := describe_next_sam_deploy(stack, options, region):
+        print(note, file=sys.stderr)
+
+
+def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) -> str:
+    """Return a note on what the samconfig file would change in the stack, or an empty string if nothing is known.
+
+    The note has no values other than the size, because a value can be long or confidential.
+    """
+    is_terraform = stack.parameters.get(hcl.MANAGED_BY_PARAMETER) == hcl.MANAGED_BY_TERRAFORM
+    if is_terraform or stack.is_changing or not stack.has_cluster:
+        return ""
+    with suppress(CommandError):  # The command does not need the file.
+        for environment in selection.find_environments_of_stack(options, stack.name, region):
+            is_in_use = any(environment.parse_setting(key, bool) for key in USER_SETTINGS)
+            # Another profile may lead to a stack of the same name in another account.
+            has_profile = environment.get_text("profile") in {"", selection.get_profile(options)}
+            if is_in_use and has_profile and (note := _describe_differences(stack, environment, options)):
+                return note
+    return ""
+
+
+def _describe_differences(stack: Stack, environment: Environment, options: GlobalOptions) -> str:
+    """Return the note for one environment, or an empty string if it agrees with the stack."""
+    tags = environment.parse_setting("tags", values.parse_tags)
+    removed = [name for name in parse_tags(stack.options) if name not in tags and not name.startswith("aws:")]
+    changed = [*_list_changed_settings(stack, environment, tags)]
+    effects = [f"change {', '.join(changed)}"] if changed else []
+    if removed:
+        effects.append(f"remove the tag{'s' if removed[1:] else ''} {', '.join(map(format_name, removed))}")
+    if not effects:
+        return ""
+    file_option = ("--config-file", str(options.config_file)) if options.config_file else ()
+    command = format_command(
+        "etcd-resize", "deploy", *file_option, "--config-env", environment.name, "--dry-run"
+    )
+    # Unlike sam, the command keeps the tags that the file omits, so its preview cannot show their removal.
+    advice = (
+        "To keep a tag, add it to tags in that file. To preview the rest" if removed else "To preview that"
+    )
+    return f"Note: with {environment.file}, the next sam deploy would {', and '.join(effects)}. {advice}, run {command}"
+
+
+def _list_changed_settings(stack: Stack, environment: Environment, tags: Mapping[str, str]) -> Iterator[str]:
+    """Name each parameter, tag and option to which the environment gives another value than the stack has."""
+    overrides, current_tags = environment.parse_overrides(), parse_tags(stack.options)
+    for name, value in _select_differing(stack.parameters, overrides).items():
+        if name == "ClusterSize":
+            yield f"{name} from {value} to {format_name(overrides[name])}"
+        elif name != AUTOMATIC_REPLACEMENT_PARAMETER:
+            yield name
+    yield from (f"the tag {format_name(name)}" for name in tags if tags[name] != current_tags.get(name))
+    if environment.get_text("role_arn") not in {"", stack.options.get("RoleARN")}:
+        yield "the service role"
+    topics = environment.parse_setting("notification_arns", values.parse_words)
+    if topics and {*topics} != {*stack.options.get("NotificationARNs", ())}:
+        yield "the SNS topics"
+
+
+def _select_differing(parameters: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
+    """Return those of the stack's parameters that ``overrides`` sets to another value."""
+    return {
+        name: parameters[name] for name, value in overrides.items() if parameters.get(name, value) != value
+    }
 
 
 def _format_warning(deployment: str, instruction: str, lines: Sequence[str]) -> str:

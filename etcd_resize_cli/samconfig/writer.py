@@ -25,6 +25,8 @@ Settings = Mapping[str, str | bool | list[str]]
 
 FORMAT_VERSION = 0.1
 """The value of the key ``version``, without which sam rejects a file."""
+GLOBAL_KEYS = ("stack_name", "region", "profile")
+"""The settings with which all commands of sam find the stack. ``sam list`` does not read the section ``deploy``."""
 
 
 def format_tags(tags: Mapping[str, str]) -> list[str]:
@@ -46,7 +48,7 @@ def _format_tag(name: str, value: str) -> str:
 def render_environment(file: Path, name: str, settings: Settings) -> str:
     """Return a complete samconfig document with one environment, in the format of ``file``."""
     if file.suffix == ".toml":
-        return _add_settings("", name, settings)
+        return _add_settings("", name, "deploy", settings)
     document = {"version": FORMAT_VERSION, name: {"deploy": {"parameters": dict(settings)}}}
     return yaml.safe_dump(document, sort_keys=False, allow_unicode=True)
 
@@ -129,6 +131,15 @@ def describe_kept_settings(environment: Environment, settings: Settings) -> Iter
             yield f"Warning: {environment.describe_location(key)} was kept, although it lacks {' '.join(missing)}"
 
 
+def group_by_section(settings: Settings) -> dict[str, Settings]:
+    """Return the settings by the section in which they are saved, without empty sections."""
+    sections: dict[str, Settings] = {
+        "global": {key: value for key, value in settings.items() if key in GLOBAL_KEYS},
+        "deploy": {key: value for key, value in settings.items() if key not in GLOBAL_KEYS},
+    }
+    return {section: content for section, content in sections.items() if content}
+
+
 def save_settings(file: Path, name: str, changes: Settings) -> None:
     """Write settings into an environment of a TOML file, which need not exist.
 
@@ -145,7 +156,9 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
             f"{file} is read-only: make it writable, or leave out --save, and copy the settings"
         )
     try:
-        text = _add_settings(content.decode().replace("\r\n", "\n"), name, changes)
+        text = content.decode().replace("\r\n", "\n")
+        for section, settings in group_by_section(changes).items():
+            text = _add_settings(text, name, section, settings)
     except (TOMLKitError, ValueError) as error:
         raise CommandError(f"cannot edit {file}: {error}. Leave out --save, and copy the settings") from error
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
@@ -168,19 +181,19 @@ def _merge_sections(environment: Environment | None) -> dict[str, object]:
     return {key: value for section in sections for key, value in section.items()}
 
 
-def _add_settings(text: str, name: str, settings: Settings) -> str:
+def _add_settings(text: str, name: str, section: str, settings: Settings) -> str:
     """Return a TOML document with these settings. Raise ValueError if any other value would change."""
     document, expected = tomlkit.parse(text), tomllib.loads(text)
     for root in (document, expected):
         root.setdefault("version", FORMAT_VERSION)
     if not isinstance(expected.get(name, {}), dict):
         raise ValueError(f"{name} is a setting, and not an environment")  # noqa: TRY004 - it is input
-    is_new_table = "parameters" not in expected.get(name, {}).get("deploy", {})
-    expected.setdefault(name, {}).setdefault("deploy", {}).setdefault("parameters", {}).update(settings)
+    is_new_table = "parameters" not in expected.get(name, {}).get(section, {})
+    expected.setdefault(name, {}).setdefault(section, {}).setdefault("parameters", {}).update(settings)
     # tomlkit would put a new table behind those of the same environment, and so below the comment of the next table.
     appendix = tomlkit.document()
     table: Any = appendix if is_new_table else document
-    for key in (name, "deploy", "parameters"):
+    for key in (name, section, "parameters"):
         if key not in table:
             table[key] = tomlkit.table(is_super_table=key != "parameters")
         table = table[key]

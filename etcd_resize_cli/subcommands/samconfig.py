@@ -10,7 +10,7 @@ from pathlib import Path
 
 from etcd_resize.model.text import format_command
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import sam_environment
+from etcd_resize_cli.deployment import parameters, release_template, sam_environment
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import selection, writer
@@ -44,6 +44,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if environment:
         target = {"stack_name": name, "region": account.region, "profile": selection.get_profile(options)}
         writer.require_same_target(environment, target)
+    _warn_of_unknown_parameters(options)
     chosen = _read_chosen_parameters(environment, arguments.vpc)
     try:
         settings = sam_environment.choose_settings(account, name, chosen, dict(arguments.tag), echo)
@@ -60,6 +61,20 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         selector = format_command(*_list_file_option(options), "--config-env", environment_name)
         print(f"To use this environment, add {selector} to each command of sam and etcd-resize.")
     return 0
+
+
+def _warn_of_unknown_parameters(options: GlobalOptions) -> None:
+    """Print a warning for each parameter of the environment that the template lacks."""
+    with suppress(CommandError):  # A broken file must not prevent printing, and --save reports it.
+        if environment := selection.find_environment(options):
+            declared, location = (
+                release_template.get_parameter_types(),
+                environment.describe_location(OVERRIDES_KEY),
+            )
+            for name in environment.parse_overrides():
+                if name not in declared:
+                    reason = parameters.describe_unknown_name(name, declared)
+                    print(f"Warning: sam ignores a part of {location}, because {reason}", file=sys.stderr)
 
 
 def _read_chosen_parameters(environment: Environment | None, vpc: str) -> dict[str, str]:
@@ -103,7 +118,8 @@ def _save_missing_settings(
     warnings = [*writer.describe_kept_settings(environment, settings)] if environment else []
     if changes := writer.select_changes(environment, settings):
         writer.save_settings(file, name, changes)
-        print(f"Saved in [{name}.deploy.parameters] of {file}: {', '.join(changes)}")
+        for section, saved in writer.group_by_section(changes).items():
+            print(f"Saved in [{name}.{section}.parameters] of {file}: {', '.join(saved)}")
     elif warnings:
         print(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
     else:

@@ -26,6 +26,7 @@ from etcd_resize_cli.deployment import (
     failure_report,
     release_template,
 )
+from etcd_resize_cli.deployment.drift import print_samconfig_note
 from etcd_resize_cli.diagnosis import (
     observation,
     prefixes,
@@ -91,6 +92,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
         return 0
     stack, verdict, failures = _observe_until_healthy(account, name, arguments)
+    print_samconfig_note(stack, read_global_options(arguments), account.region)
     situation, step = verdict.situation, fetch_current_step(account, stack)
     if arguments.json:
         error = situation.report_error

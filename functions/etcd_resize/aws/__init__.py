@@ -163,9 +163,9 @@ def get_error_code(problem: BaseException | None) -> str:
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
 
 
-def parse_busy_stack_status(error: Refused) -> StackStatus:
+def parse_busy_stack_status(error: Refused | ClientError) -> StackStatus:
     """Return the status of the running operation for which CloudFormation has refused an update, or ``UNKNOWN``."""
-    match = re.search(r"is in (\w+_IN_PROGRESS) state", error.problem.text)
+    match = re.search(r"is in (\w+_IN_PROGRESS) state", str(error))
     return StackStatus(match[1]) if match else StackStatus.UNKNOWN
 
 

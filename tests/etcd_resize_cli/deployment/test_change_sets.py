@@ -23,9 +23,11 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment import change_sets, replacement, service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.subcommands import restore as restore_command
 from etcd_resize_cli.subcommands import upgrade as upgrade_command
 from etcd_resize_cli.subcommands.parsers import load_subcommand
@@ -407,16 +409,47 @@ def test_progress_of_new_stack_uses_its_cluster_name() -> None:
     assert "orders-1: the instance i-1 boots" in printed.getvalue()
 
 
+def build_refusal(code: str, message: str = "", retries: int = 0) -> ClientError:
+    return ClientError(
+        {"Error": {"Code": code, "Message": message}, "ResponseMetadata": {"RetryAttempts": retries}}, "Call"
+    )
+
+
+def test_own_change_is_recognized_if_its_retry_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    class ForgetfulClient(FakeChangeSetClient):
+        def execute_change_set(self, **_: object) -> None:
+            super().execute_change_set()
+            raise build_refusal("InvalidChangeSetStatus", retries=1)
+
+        def describe_change_set(self, **_: object) -> dict[str, str]:
+            return {"ExecutionStatus": "EXECUTE_IN_PROGRESS"}
+
+    deploy_new_stack(ForgetfulClient("DELETE_COMPLETE"), VpcId="vpc-1")
+    monkeypatch.setattr(
+        ForgetfulClient, "describe_change_set", Mock(return_value={"ExecutionStatus": "OBSOLETE"})
+    )
+    with pytest.raises(CommandError, match="another change"):
+        deploy_new_stack(ForgetfulClient("DELETE_COMPLETE"), VpcId="vpc-1")
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("create_change_set", build_refusal("ValidationError", "Stack:arn is in UPDATE_IN_PROGRESS state")),
+        (
+            "create_change_set",
+            build_refusal("ValidationError", "Stack [etcd] already exists and cannot be created again"),
+        ),
+        ("get_waiter", WaiterError("name", "reason", build_refusal("ChangeSetNotFound").response)),
+        ("execute_change_set", build_refusal("ChangeSetNotFound")),
+    ],
+)
 def test_concurrent_deployment_is_reported(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, method: str, error: Exception
 ) -> None:
     """CloudFormation deletes all other change sets when it executes one."""
-
-    def execute(**_: object) -> None:
-        raise ClientError({"Error": {"Code": "ChangeSetNotFound"}}, "ExecuteChangeSet")
-
     cloud = FakeChangeSetClient("DELETE_COMPLETE")
-    monkeypatch.setattr(cloud, "execute_change_set", execute)
+    monkeypatch.setattr(cloud, method, Mock(side_effect=error))
     with pytest.raises(CommandError, match="nothing was changed, because another change of etcd has begun"):
         deploy_new_stack(cloud, VpcId="vpc-1")
 
@@ -561,3 +594,31 @@ def test_interrupted_update_after_a_recovery_does_not_advise_another_restore(
     with pytest.raises(KeyboardInterrupt) as raised:
         changer.update(Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", FAILED_STACK_PARAMETERS, {}), {})
     assert raised.value.__notes__ == ["The update of the stack has not started."]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(
+    ("requested", "config_env", "expected"),
+    [({}, None, ["Note"]), ({}, "a", []), ({"ClusterSize": "6"}, None, ["Warning"])],
+)
+def test_deploy_notes_a_file_that_it_has_neither_applied_nor_warned_of(
+    requested: dict[str, str],
+    config_env: str | None,
+    expected: list[str],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    *,
+    dry_run: bool,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("samconfig.toml").write_text(
+        '[a.deploy.parameters]\nstack_name = "etcd"\nparameter_overrides = "ClusterSize=7"'
+    )
+    monkeypatch.setattr(StackChanger, "_print_preview_and_delete_change_set", Mock())
+    account = cast("Account", FakeChangeSetClient("UPDATE_COMPLETE"))
+    command_line = CommandLine("deploy", (), (), (), GlobalOptions(config_env=config_env))
+    changer = StackChanger(account, "etcd", Console(), dry_run=dry_run, command_line=command_line)
+    changer.deploy(upload, requested, DECLARED_PARAMETERS)
+    lines = capsys.readouterr().err.splitlines()
+    assert [line.partition(":")[0] for line in lines if "next sam deploy" in line] == expected

@@ -1,13 +1,19 @@
-"""Test the line to commit that the command prints after it has changed a parameter of a samconfig file."""
+"""Test what the command prints if a samconfig file differs from the stack, or would undo a change."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.deployment.drift import Drift
+from etcd_resize.aws import format_tags
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import hcl
+from etcd_resize_cli.deployment.drift import Drift, describe_next_sam_deploy
 from etcd_resize_cli.global_options import GlobalOptions
+from playground.host.tools import ROOT
+from tests.support.fakes.account import FakeAccount
 
 SAMCONFIG = """version = 0.1
 [staging.deploy.parameters]
@@ -78,3 +84,60 @@ def test_overrides_that_cannot_be_read_cause_a_warning_and_no_error() -> None:
     (warning,) = describe({"ClusterSize": "5"}, "other")
     assert "the value of ClusterSize must be a string" in warning
     assert warning.endswith("Check that the next sam deploy keeps ClusterSize=5")
+
+
+STACK = Stack("etcd", "arn", "UPDATE_COMPLETE", BEFORE, {})
+TAGGED_STACK = replace(STACK, options={"Tags": format_tags({"team": "a", "aws:own": "b"})})
+RESIZED = 'parameter_overrides = "ClusterSize=5"'
+
+
+def extend_shipped_file(settings: str) -> None:
+    Path("samconfig.toml").write_text((ROOT / "samconfig.toml").read_text() + settings)
+
+
+@pytest.mark.parametrize(
+    ("settings", "stack", "effect"),
+    [
+        (
+            'parameter_overrides = "ClusterSize=5 VolumeSize=99 Tls=on"',
+            STACK,
+            "change ClusterSize from 3 to 5, VolumeSize",
+        ),
+        ('region = "eu-west-1"', TAGGED_STACK, "remove the tag team"),
+        ('tags = "team=b stage=c"', TAGGED_STACK, "change the tag team, the tag stage"),
+        ('role_arn = "a"\nnotification_arns = "b"', STACK, "change the service role, the SNS topics"),
+    ],
+)
+def test_note_names_what_sam_would_change(settings: str, stack: Stack, effect: str) -> None:
+    extend_shipped_file(settings)
+    assert f"would {effect}. To " in describe_next_sam_deploy(stack, GlobalOptions(), "eu-west-1")
+
+
+@pytest.mark.parametrize(
+    ("settings", "stack"),
+    [
+        ("", TAGGED_STACK),
+        ('tags = "team=a"\nparameter_overrides = "ClusterSize=3 AutomaticReplacement=2-all"', TAGGED_STACK),
+        (RESIZED, replace(STACK, status="UPDATE_IN_PROGRESS")),
+        (RESIZED, replace(STACK, status="ROLLBACK_COMPLETE")),
+        (RESIZED, replace(STACK, parameters=BEFORE | {hcl.MANAGED_BY_PARAMETER: hcl.MANAGED_BY_TERRAFORM})),
+        (RESIZED, replace(STACK, name="other")),
+        (f'{RESIZED}\nprofile = "other"', STACK),
+        ("broken", STACK),
+    ],
+)
+def test_no_note_unless_the_file_is_known_to_change_the_stack(settings: str, stack: Stack) -> None:
+    extend_shipped_file(settings)
+    assert not describe_next_sam_deploy(stack, GlobalOptions(), "eu-west-1")
+
+
+@pytest.mark.parametrize("words", [[], ["--json"], ["--config-env", "default"]])
+def test_status_prints_the_note_on_standard_error(
+    words: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    extend_shipped_file(RESIZED)
+    assert FakeAccount("etcd").run_command("status", *words) == 0
+    assert (
+        "from 1 to 5. To preview that, run etcd-resize deploy --config-env default --dry-run\n"
+        in capsys.readouterr().err
+    )

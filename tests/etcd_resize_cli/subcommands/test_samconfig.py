@@ -71,7 +71,8 @@ def run(file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
 
 
 def parse_settings(text: str, environment: str = "default") -> Any:
-    return tomllib.loads(text)[environment]["deploy"]["parameters"]
+    sections = tomllib.loads(text)[environment]
+    return sections.get("global", {}).get("parameters", {}) | sections["deploy"]["parameters"]
 
 
 @pytest.mark.parametrize("status", ["", "REVIEW_IN_PROGRESS", "ROLLBACK_COMPLETE", "CREATE_FAILED"])
@@ -115,8 +116,11 @@ def test_save_keeps_every_line_and_is_idempotent(run: Run, file: Path, newline: 
     file.chmod(0o640)
     status, _, notes = run("--save")
     saved = file.read_bytes()
-    assert (status, saved[: len(before)], file.stat().st_mode & 0o777) == (0, before, 0o640)
-    assert saved[len(before) :].decode() == f'region = "eu-west-1"{newline}role_arn = "arn:role"{newline}'
+    expected = (
+        before.decode().replace('"etcd"', f'"etcd"{newline}region = "eu-west-1"')
+        + f'role_arn = "arn:role"{newline}'
+    )
+    assert (status, saved.decode(), file.stat().st_mode & 0o777) == (0, expected, 0o640)
     assert "was kept, although it lacks VpcId=vpc-1 PermissionsBoundary=arn:boundary" in notes
     assert "Nothing was saved, because --save keeps the values" in run("--save")[1]
     assert file.read_bytes() == saved
@@ -154,6 +158,7 @@ def test_save_creates_an_environment_or_a_file(run: Run, file: Path, content: st
     assert run("--save", "--config-env", "prod", "--stack", "orders-prod", role=PREFIX_ROLE)[0] == 0
     saved = file.read_text(encoding="utf-8")
     assert (content or "") in saved
+    assert {"stack_name", "region"} <= {*tomllib.loads(saved)["prod"]["global"]["parameters"]}
     assert tomllib.loads(saved)["version"] == writer.FORMAT_VERSION
     assert "RolePrefix=orders" in parse_settings(saved, "prod")["parameter_overrides"]
     assert parse_settings(run("--config-env", "prod")[1], "prod")["stack_name"] == "orders-prod"
@@ -343,3 +348,11 @@ def test_invalid_size_causes_a_warning_instead_of_the_promise_of_a_resize(
     status, _, notes = run("--save", stack=stack)
     assert (status, "changes ClusterSize" in notes) == (0, False)
     assert "ClusterSize must be one of 1, 2, 3, 4, 5, 6, 7, and not 'five'" in notes
+
+
+@pytest.mark.parametrize("words", [[], ["--save"]])
+def test_parameter_that_sam_would_ignore_gets_a_warning(run: Run, file: Path, words: list[str]) -> None:
+    file.write_text(SHIPPED + 'parameter_overrides = "ClusterSize=5 AlarmTopicARN=arn:topic"\n')
+    status, _, notes = run(*words, stack=STACK)
+    assert (status, notes.count("sam ignores")) == (0, 1)
+    assert "there is no parameter AlarmTopicARN: do you mean AlarmTopicArn?" in notes
