@@ -261,7 +261,7 @@ AWS_ERROR_ADVICE = (
         ),
         f"Your organization forbids this call, and no grant overrides that. Ask its administrator to {_GRANT_LINK}."
         " If new stacks need a region or tags, add `--region` or `--tag NAME=VALUE` to `etcd-resize role` and"
-        " `etcd-resize deploy`.",
+        " `etcd-resize deploy`. With sam, list them as `tags` in `samconfig.toml`, because sam removes all others.",
         is_denial=True,
     ),
     Advice(
