@@ -476,6 +476,11 @@ class SnapshotStore(ObjectStore):
         key = entries[-1]["Key"]
         return get_time_taken(key, entries[-1]["LastModified"]).timestamp(), f"s3://{self._name}/{key}"
 
+    def find_newest_snapshot_size(self, cluster: str) -> int | None:
+        """Return the size of the cluster's newest snapshot in bytes, or None. This needs no permission to read it."""
+        entries = self._list_snapshots_oldest_first(cluster)
+        return entries[-1].get("Size") if entries else None
+
     def _list_snapshots_oldest_first(self, cluster: str) -> list[dict[str, Any]]:
         entries = self._list_objects(f"{cluster}/snapshots/")
         own_entries = (entry for entry in entries if not is_split_snapshot(entry["Key"]))

@@ -39,6 +39,7 @@ from etcd_resize.model.plan import (
     WaitUntilStable,
 )
 from etcd_resize.model.text import format_command
+from etcd_resize.planning.health.startup import START_GRACE_SECONDS
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 
 POLL_INTERVAL_SECONDS = 0.1
@@ -49,6 +50,8 @@ the members are already busy while one of them receives a large database."""
 MAX_BACKOFF_SECONDS = 1.0
 WAIT_LOG_INTERVAL_SECONDS = 10.0
 """How often a wait is logged, so that a user who watches the log sees that the function is alive."""
+START_CHECK_INTERVAL_SECONDS = 10.0
+"""How long a wait lasts before the agents are asked whether a member is starting, and how often that is repeated."""
 MAX_DISRUPTIONS = 3
 """How often one kind of step may restart or pause the same member. A plan that makes progress needs it only once."""
 MAX_MAINTENANCE_REJECTIONS = 3
@@ -86,6 +89,11 @@ class ControlLoop:
     progress: Progress = field(default_factory=Progress)
     max_rejections: float = float("inf")
     """How often a disruptive step may be rejected without effect. By default, it is retried until the deadline."""
+    explain_start: Callable[[], Problem | None] | None = None
+    """Returns the reason to keep waiting if a member is still starting. Without it, no wait is extended."""
+    _start_checked_at: float = float("-inf")
+    _last_start: tuple[Problem, float] | None = None
+    """The last reason that ``explain_start`` has given, and the time of that."""
     _attempts: dict[tuple[type, int], _Attempts] = field(default_factory=lambda: defaultdict(_Attempts))
     """The attempts so far, by the type of the step and the ID of its member."""
     _wait_cause: str = ""
@@ -112,6 +120,7 @@ class ControlLoop:
                         observe_error.problem.text,
                         HEALTH_TIMEOUT_SECONDS,
                         remedy=observe_error.problem.remedy,
+                        extends_for_starts=True,
                     )
                 )
                 continue
@@ -203,6 +212,7 @@ class ControlLoop:
         if wait.cause != self._wait_cause:
             self._wait_cause, self._waiting_since = wait.cause, now
         self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)
+        wait = self._extend_wait_if_starting(wait, now)
         if now - self._waiting_since >= wait.timeout:
             raise GaveUp(
                 f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
@@ -218,6 +228,23 @@ class ControlLoop:
                 MAX_BACKOFF_SECONDS,
             )
         self._sleep_within_deadline(wait.reason, seconds, wait.remedy)
+
+    def _extend_wait_if_starting(self, wait: Wait, now: float) -> Wait:
+        """Return the wait without its timeout if a member has just been seen starting, and otherwise unchanged."""
+        if not (wait.extends_for_starts and self.explain_start):
+            return wait
+        if (
+            now - self._waiting_since >= min(wait.timeout, START_CHECK_INTERVAL_SECONDS)
+            and now - self._start_checked_at >= START_CHECK_INTERVAL_SECONDS
+        ):
+            self._start_checked_at = now
+            if reason := self.explain_start():
+                self._last_start = reason, self.clock.monotonic()
+        if self._last_start:
+            problem, seen_at = self._last_start
+            if now - seen_at < START_GRACE_SECONDS:
+                return replace(wait, reason=problem.text, remedy=problem.remedy, timeout=float("inf"))
+        return wait
 
     def _sleep_within_deadline(self, reason: str, seconds: float, remedy: str = "") -> None:
         """Sleep for ``seconds``, but not past the deadline. Raises OutOfTime if the deadline has passed."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from etcd_resize.certificates import issuing, revocation
 from etcd_resize.cloudformation.request import ClusterProperties, Request
@@ -16,6 +16,7 @@ from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandl
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import (
@@ -182,7 +183,12 @@ class StepExecutor:
             step_type: self._guard_with_lock_and_record_change(handler)
             for step_type, handler in handlers.items()
         }
-        return ControlLoop(locked_handlers, self.stack.services.clock, self.deadline)
+        return ControlLoop(
+            locked_handlers,
+            self.stack.services.clock,
+            self.deadline,
+            explain_start=partial(explain_pending_start, self.stack),
+        )
 
     def run_loop_until_done_or_out_of_time(
         self,

@@ -9,12 +9,14 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import create_services, get_time_budget
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
@@ -86,9 +88,12 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
         )
         response["Source"] = step.source.name
 
-    ControlLoop({TakeSnapshot: apply_snapshot_step}, context.stack.services.clock, context.deadline).run(
-        read_view_of_current_cluster, housekeeping.plan_snapshot
-    )
+    ControlLoop(
+        {TakeSnapshot: apply_snapshot_step},
+        context.stack.services.clock,
+        context.deadline,
+        explain_start=partial(explain_pending_start, context.stack),
+    ).run(read_view_of_current_cluster, housekeeping.plan_snapshot)
     offsite_copies.copy_snapshot(context.stack, response["Snapshot"])
     return response
 

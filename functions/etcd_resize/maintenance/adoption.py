@@ -7,10 +7,12 @@ because etcd's member list shows what is left to do.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.context import MaintenanceContext
@@ -116,7 +118,10 @@ def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[
     handlers: dict[type, StepHandler] = {MoveLeader: apply_step, RemoveMember: apply_step}
     timeout = LOCK_TIMEOUT_SECONDS + stabilization + REMOVAL_TIMEOUT_SECONDS
     with gate:
-        ControlLoop(handlers, clock, min(context.deadline, clock.monotonic() + timeout)).run(
-            gateway.view, plan_next_steps
-        )
+        ControlLoop(
+            handlers,
+            clock,
+            min(context.deadline, clock.monotonic() + timeout),
+            explain_start=partial(explain_pending_start, stack),
+        ).run(gateway.view, plan_next_steps)
     return {"Steps": applied_steps}

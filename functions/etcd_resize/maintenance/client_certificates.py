@@ -10,6 +10,7 @@ import logging
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from etcd_resize.certificates import issuing, revocation
@@ -18,6 +19,7 @@ from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlL
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance import renewal
 from etcd_resize.model import certificate_operations as operations
@@ -280,6 +282,10 @@ def _restart_members_to_disconnect_clients(
     clock = services.clock
     with gate:
         ControlLoop(
-            handlers, clock, clock.monotonic() + budget, max_rejections=MAX_MAINTENANCE_REJECTIONS
+            handlers,
+            clock,
+            clock.monotonic() + budget,
+            max_rejections=MAX_MAINTENANCE_REJECTIONS,
+            explain_start=partial(explain_pending_start, stack),
         ).run(rotation.observe_cluster_and_member_trust, plan_restarts)
     return {"Restarted": [*restarted.values()]}

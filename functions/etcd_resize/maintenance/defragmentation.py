@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import partial
 
 from etcd_resize.engine import executor
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop, StepHandler
 from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanGate
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import GaveUp
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
@@ -25,7 +27,12 @@ def defragment_all(context: MaintenanceContext) -> UpkeepResponse:
 
 def compact_and_defragment(context: MaintenanceContext) -> UpkeepResponse:
     """Discard the history of all keys, and defragment all members. No schedule runs this, only a user's command."""
-    ControlLoop({}, context.stack.services.clock, context.deadline).run(
+    ControlLoop(
+        {},
+        context.stack.services.clock,
+        context.deadline,
+        explain_start=partial(explain_pending_start, context.stack),
+    ).run(
         context.read_view,
         lambda view, _: housekeeping.plan_wait_for_defragmentation(view, context.stack.state.quotas),
     )
@@ -71,6 +78,7 @@ class Defragmentation:
             context.stack.services.clock,
             context.deadline,
             max_rejections=MAX_MAINTENANCE_REJECTIONS,
+            explain_start=partial(explain_pending_start, context.stack),
         )
         with self._gate:
             view = loop.run(context.read_view, self._plan_next_steps)

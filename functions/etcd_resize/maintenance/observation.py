@@ -9,6 +9,7 @@ from functools import partial
 
 from etcd_resize.engine.comparison import compare_and_confirm
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import read_snapshot_size_if_needed
 from etcd_resize.errors import (
     EtcdResizeError,
     Forbidden,
@@ -47,6 +48,7 @@ def observe_members(stack: ManagedStack, observed: Observations, key: str) -> Ob
         identities = [managed.identity for managed in observed.state.members]
         observed = replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
     observed = _add_expiry_of_unprobed_certificates(observed)
+    observed = replace(observed, snapshot_size=read_snapshot_size_if_needed(stack, observed.view))
     if observed.links is None:
         return observed
     links = add_agent_reports(observed.links, observed.metrics, observed.instance_statuses, observed.now)

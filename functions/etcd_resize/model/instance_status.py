@@ -32,6 +32,8 @@ UNFIT_MESSAGE_PREFIX = "cannot become a member: "
 DATABASE_FILE, WAL_FILES = "database", "wal"
 """The names by which an agent reports etcd's database file, and the files of its write-ahead log."""
 
+RESTORING_PREFIX = "is restoring "
+"""The start of the message of an instance that is downloading or unpacking the data of a new cluster."""
 RESTORE_FAILED_PREFIX = "cannot restore"
 """The start of the message of an instance that could not restore a snapshot or its own data. Its etcd stays
 stopped, and its old data is unchanged."""

@@ -54,6 +54,8 @@ class Wait(Step):
     restarts_stabilization: bool = True
     """Whether the members must stay healthy for the whole period again. A wait that follows that period must not
     restart it, or the two would alternate, and the wait would never time out."""
+    extends_for_starts: bool = False
+    """Whether the wait outlasts its timeout while a member is still starting."""
     text = "wait: {reason}"
 
 

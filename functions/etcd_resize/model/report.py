@@ -141,6 +141,15 @@ class MemberFigures:
     """The files that were deleted under a responding etcd, which still has their data until it stops."""
     database_revision: int | None = None
     """The revision in the database file of an etcd that does not run."""
+    activating_seconds: int | None = None
+    """How long etcd has been running, if systemd is still waiting for it to become ready."""
+    exits: int | None = None
+    """How often etcd has exited since its instance has booted, or since it was last started on purpose."""
+
+    @property
+    def has_agent_answered(self) -> bool:
+        """Return whether the agent has sent a status that was understood."""
+        return self.data_lost is not None
 
 
 @dataclass(frozen=True)
@@ -192,6 +201,8 @@ class HealthReport:
     strays: tuple[str, ...] = ()
     snapshot_age: float | None = None
     snapshot_used: float | None = None
+    snapshot_size: int | None = None
+    """The size of the newest snapshot. It is looked up only if no member reports the size of its database."""
     copy_age: float | None = None
     snapshot_checked: Mapping[str, Any] | None = None
     certificate_days: float | None = None
@@ -201,6 +212,8 @@ class HealthReport:
     healing: str = "off"
     refreshing: str = "off"
     recovering: bool = False
+    recovery_running: bool = False
+    """Whether a function has worked on the unfinished recovery within the last minute."""
     unstopped: tuple[str, ...] = ()
     """The IDs of the instances that a recovery could not stop."""
     abandoned: tuple[str, ...] = ()

@@ -13,6 +13,8 @@ CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
 IDLE_STACK_TIMEOUT_SECONDS = 120.0
 """How long a change counts as running although the stack reports no operation, because that status can be stale."""
+HEARTBEAT_TIMEOUT_SECONDS = 60.0
+"""A recovery that has not written a heartbeat for this long is considered to have ended."""
 
 
 def is_change_running(
@@ -32,6 +34,11 @@ def is_change_running(
     is_stack_at_rest = bool(stack_status) and not stack_status.is_changing
     timeout = IDLE_STACK_TIMEOUT_SECONDS if is_stack_at_rest else CLUSTER_EVENT_TIMEOUT_SECONDS
     return now - state.lock.started_at < timeout + grace_seconds
+
+
+def is_recovery_running(state: State, now: float) -> bool:
+    """Return whether a function is at work on an unfinished repair or restore, or was so a moment ago."""
+    return state.recovery.unfinished and now - state.recovery.last_heartbeat < HEARTBEAT_TIMEOUT_SECONDS
 
 
 def is_recovery_pending(state: State) -> bool:

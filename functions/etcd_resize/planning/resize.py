@@ -52,6 +52,7 @@ from etcd_resize.planning.health.causes import (
     explain_failed_start,
     explain_missing_contact,
 )
+from etcd_resize.planning.health.startup import MAX_ETCD_EXITS, SLOW_START_REMEDY, is_first_member_at_work
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
@@ -80,9 +81,6 @@ LEARNER_START_TIMEOUT_SECONDS = 5.0
 removed, receives its join command again, and is added again."""
 MAX_JOIN_ATTEMPTS = 3
 """The maximum number of times that a member is added if its etcd does not start."""
-MAX_ETCD_EXITS = 3
-"""The number of times that a new member's etcd may exit before the join is refused. systemd restarts it after each
-exit."""
 CRASH_LOOP_UPTIME_SECONDS = 5
 """An etcd that has been running for this long may have overcome the cause of its earlier exits."""
 
@@ -381,8 +379,20 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             cause = explain_failed_start(first.name, status)
             return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
         reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
+        remedy = CHECK_OPTIONS_REMEDY
+        if is_first_member_at_work(status):
+            remedy = f"{SLOW_START_REMEDY}, or increase TimeoutSeconds. With little data, {remedy}"
         # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
-        return (Wait("start", reason, target.ready_timeout, poll_quickly=True, remedy=CHECK_OPTIONS_REMEDY),)
+        return (
+            Wait(
+                "start",
+                reason,
+                target.ready_timeout,
+                poll_quickly=True,
+                remedy=remedy,
+                extends_for_starts=True,
+            ),
+        )
     return (command,)
 
 

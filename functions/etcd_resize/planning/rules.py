@@ -91,8 +91,8 @@ class Progress:
 HEALTH_TIMEOUT_SECONDS = 30.0
 """How long to wait for unhealthy members, for a quorum, or for a learner that was added outside this stack.
 
-An election takes one to two seconds, and the restart of a member a few seconds more. A problem that lasts longer
-needs an operator.
+An election takes one to two seconds, and the restart of a small member a few seconds more. A problem that lasts longer
+needs an operator, unless ``health.startup`` finds that a member is still starting.
 """
 
 
@@ -120,7 +120,7 @@ def plan_wait_if_no_quorum(view: ClusterView) -> Wait | None:
     )
     # A repair does not help if the cause is a blocked port or a full disk, which a view does not show.
     remedy = f"{CHECK_STATUS_REMEDY}, which shows whether to run {REPAIR_COMMAND}"
-    return Wait("no quorum", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy)
+    return Wait("no quorum", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy, extends_for_starts=True)
 
 
 def plan_refusal_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
@@ -236,7 +236,7 @@ def plan_wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] 
         f"{member.label} {'is not healthy' if member.started else 'has not started'}"
         for member in unhealthy_voters
     )
-    return Wait("unhealthy", reasons, HEALTH_TIMEOUT_SECONDS)
+    return Wait("unhealthy", reasons, HEALTH_TIMEOUT_SECONDS, extends_for_starts=True)
 
 
 def find_members_that_block_joins(
@@ -350,7 +350,14 @@ def plan_wait_if_removal_unsafe(view: ClusterView, *members: Member) -> Wait | N
 
 def plan_wait_until_safe(reason: str, remedy: str = "") -> Wait:
     """Return the step that postpones an action which is not known to be safe, and that refuses it in the end."""
-    return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy, restarts_stabilization=False)
+    return Wait(
+        "weak",
+        reason,
+        HEALTH_TIMEOUT_SECONDS,
+        remedy=remedy,
+        restarts_stabilization=False,
+        extends_for_starts=True,
+    )
 
 
 def plan_leadership_transfer(

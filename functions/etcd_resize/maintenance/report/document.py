@@ -29,15 +29,21 @@ from etcd_resize.model.report import (
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning import clients
+from etcd_resize.planning.changes import is_recovery_running
 from etcd_resize.planning.health.evidence import collect_figures
 from etcd_resize.planning.recovery.fencing import list_instances_to_fence
 
 
 def serialize_report(report: HealthCheck) -> dict[str, Any]:
     """Convert the result of a check into the JSON data of a ``HealthReport``."""
+    return to_dict(build_document(report))
+
+
+def build_document(report: HealthCheck) -> HealthReport:
+    """Convert the result of a check into the report from which the cluster is assessed."""
     observed, view, warnings = report.observed, report.view, _collect_all_warnings(report)
     state = observed.state
-    document = HealthReport(
+    return HealthReport(
         text=tuple(format_report_lines(report)),
         cluster=observed.cluster,
         state=report.state,
@@ -72,6 +78,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         strays=tuple(map(format_member_name_address_and_instance, report.missing_members)),
         snapshot_age=observed.get_age(observed.snapshot_at),
         snapshot_used=report.snapshot_age_ratio,
+        snapshot_size=observed.snapshot_size,
         copy_age=observed.copy_age,
         snapshot_checked=to_dict(observed.last_check) if observed.last_check else None,
         certificate_days=get_days_until_function_certificate_expires(observed),
@@ -80,6 +87,7 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         healing=report.healing.step_text if report.healing else "off",
         refreshing=report.refreshing.step_text if report.refreshing else "off",
         recovering=state.recovery.unfinished,
+        recovery_running=is_recovery_running(state, observed.now),
         unstopped=tuple(list_instances_to_fence(state)),
         abandoned=tuple(
             managed.name
@@ -91,7 +99,6 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
         warnings=tuple(map(str, warnings)),
         findings=ReportedFindings(report.problems, (*warnings, *_describe_pending_automatic_actions(report))),
     )
-    return to_dict(document)
 
 
 def _find_elected_leader_id(view: ClusterView) -> str:

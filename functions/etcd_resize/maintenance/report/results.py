@@ -85,6 +85,8 @@ class Observations:
     """When the newest snapshot was stored; None without a snapshot."""
     snapshot: str = ""
     """URI of the newest snapshot; empty without one."""
+    snapshot_size: int | None = None
+    """The size of the newest snapshot. It is looked up only if no member reports the size of its database."""
     max_snapshot_age: float | None = None
     """The maximum age of the newest snapshot, or None for no limit."""
     copy_status: SnapshotCopyRecord | None = None

@@ -47,8 +47,8 @@ from etcd_resize.planning.health.load import (
     describe_starvation,
 )
 
-MAX_STARTUP_SECONDS = 600
-"""How long etcd may need to start with a large database."""
+MEMORY_KILL_UPTIME_SECONDS = 600
+"""An etcd that has run for this long is not silent because the kernel has killed an earlier one."""
 MAX_CONNECT_SECONDS = 10
 """How long the members may need to connect to an etcd that has started."""
 _NO_MEMORY_ERRORS = ("out of memory", "cannot allocate memory")
@@ -91,12 +91,12 @@ def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> I
         if member.is_serving or member.status.data_lost:
             continue
         if has_tls_problem:  # The program that fails the handshake may not be the member's etcd.
-            cause = _find_cause_on_instance(member)
+            cause = find_cause_on_instance(member)
         elif member.is_responding:
             cause = _explain_responding_member(member, links, leader)
         else:
             cause = (
-                _find_cause_on_instance(member)
+                find_cause_on_instance(member)
                 or _find_starvation(member)
                 or _explain_missing_evidence(member.status)
                 or _describe_silent_process(member, members)
@@ -147,7 +147,7 @@ def explain_learner(learner: MemberEvidence, members: Sequence[MemberEvidence]) 
     # The leader is also unknown if all voters belong to an existing cluster.
     are_voters_down = not leader_id and any(member.health and not member.is_learner for member in members)
     cause = (
-        _find_cause_on_instance(learner)
+        find_cause_on_instance(learner)
         or _find_lack_of_room_for_database(learner, leader)
         or (None if are_voters_down else _find_network_problem(learner, leader, leader_id))
         or _find_starvation(learner)
@@ -281,7 +281,7 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
     return None
 
 
-def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
+def find_cause_on_instance(member: MemberEvidence) -> Problem | None:
     """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none."""
     status = member.status
     error = _quote_fatal_error(member)
@@ -349,7 +349,7 @@ def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
     if (
         status.memory_kills
         and not _quote_fatal_error(member)
-        and (status.etcd_uptime_seconds or 0) < MAX_STARTUP_SECONDS
+        and (status.etcd_uptime_seconds or 0) < MEMORY_KILL_UPTIME_SECONDS
     ):
         return Problem("out-of-memory", describe_memory_kills(status.memory_kills), MEMORY_REMEDY)
     return None

@@ -72,6 +72,11 @@ class MemberEvidence:
         return False if self.status.unit_state in {"inactive", "failed"} else None
 
     @property
+    def exits(self) -> int | None:
+        """Return how often etcd has exited. systemd's count comes second, because it can include the attempts to join."""
+        return self.status.exit_count or self.status.restarts
+
+    @property
     def is_serving(self) -> bool:
         """Return whether etcd serves its clients."""
         return bool(self.health and self.health.serving)
@@ -273,5 +278,7 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         client_load=member.client_load,
         deleted_files=member.deleted_files,
         database_revision=status.revision or status.database_revision,
+        activating_seconds=status.etcd_uptime_seconds if status.unit_state == "activating" else None,
+        exits=member.exits,
         dropouts=len(member.history.dropouts) if member.history else None,
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 
 from etcd_resize.cloudformation.member_spec import (
     choose_etcd_source,
@@ -17,6 +17,7 @@ from etcd_resize.engine.stack import (
     ManagedStack,
     with_published_etcd_releases,
 )
+from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import GaveUp, Refused, Retryable
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Plan
@@ -135,7 +136,12 @@ def _run_preflight_check(
             gateway.authorize()
         return view
 
-    loop = ControlLoop({}, services.clock, services.clock.monotonic() + timeout)
+    loop = ControlLoop(
+        {},
+        services.clock,
+        services.clock.monotonic() + timeout,
+        explain_start=partial(explain_pending_start, stack),
+    )
     try:
         view = loop.run(observe, plan_preflight)
     except GaveUp as reason:
