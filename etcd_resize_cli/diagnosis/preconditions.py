@@ -16,6 +16,7 @@ from etcd_resize_cli.diagnosis.situation import Situation
 UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
 LOCKOUT_OBSTACLE = "a replacement would disconnect clients that cannot connect again"
 """The reason why a replacement that can wait is not advised while no name serves a new client."""
+STARTING_OBSTACLE = "a member is still starting"
 
 
 def find_obstacle(action: Action, situation: Situation) -> str:
@@ -31,6 +32,7 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
         yield "the stack accepts no update"
     if not situation.report.state:
         return
+    yield from _find_interrupted_work(action, situation)
     match action:
         case Restart(names):
             yield from _find_restart_obstacles(names, situation)
@@ -44,6 +46,16 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
             yield from _find_defragmentation_obstacles(situation)
         case _ if action == SNAPSHOT:
             yield from _find_access_obstacles(situation)
+
+
+def _find_interrupted_work(action: Action, situation: Situation) -> Iterator[str]:
+    """Yield the slow work that the action would disturb. Such an action may be accepted, but is never advised."""
+    if situation.report.recovery_running:
+        yield "a repair or a restore is running"
+    if situation.pending_start and isinstance(action, Restart | Replace):
+        starting = {member.name for member in situation.pending_start.members}
+        if not action.members or starting.intersection(action.members):
+            yield STARTING_OBSTACLE
 
 
 def _needs_update(action: Action) -> bool:

@@ -153,6 +153,7 @@ def _check_availability(situation: Situation) -> Iterator[Finding]:
     The advice for an unknown quorum is a list of things to check, so causes that have evidence rank above it.
     """
     yield from quorum.check_unfenced_instances(situation)
+    yield from _run_member_check(members.check_starting_members, situation)
     causes = [*_run_member_check(members.check_causes, situation)]
     is_quorum_unknown = situation.assessment.quorum == Quorum.UNKNOWN
     leading_causes = [cause for cause in causes if is_quorum_unknown and cause.kind != "unknown"]

@@ -21,6 +21,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.health.slowness import Slowness, assess_slowness
+from etcd_resize.planning.health.startup import PendingStart, find_pending_start
 from etcd_resize_cli.cloud.security_rules import Rule
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -115,6 +116,11 @@ class Situation:
     def assessment(self) -> Assessment:
         """Return the assessment of the cluster."""
         return assess_cluster(self.report, self.instances, self.stack_members)
+
+    @cached_property
+    def pending_start(self) -> PendingStart | None:
+        """Return the members that are still starting, if it is worth waiting for them."""
+        return find_pending_start(self.assessment)
 
     @cached_property
     def slowness(self) -> Slowness:

@@ -108,7 +108,7 @@ class Recovery:
         Try a restart of the members first, and otherwise continue from the newest available data. If that cannot be
         restored, offer the next source.
         """
-        if not health.recovering and try_regain_quorum(self._operations):
+        if not health.recovering and try_regain_quorum(self._operations, self._give_up):
             return LostMembers()
         self._operations.warn_of_outdated_role()
         while True:

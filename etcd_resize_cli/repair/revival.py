@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 
 from etcd_resize.gate import Gate
 from etcd_resize.model.instance_status import UNREACHABLE
@@ -14,10 +15,12 @@ from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
 )
+from etcd_resize.planning.health.startup import PendingStart, find_pending_start
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
 from etcd_resize.planning.restarts import plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.restart.gate import open_gate
+from etcd_resize_cli.restart.starting import wait_while_starting
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
@@ -34,18 +37,27 @@ def list_abandoned_addresses(operations: StackOperations) -> set[str]:
     return {*get_last_effective_recovery(operations.read_state()).abandoned_addresses}
 
 
-def try_regain_quorum(operations: StackOperations) -> bool:
+def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = ()) -> bool:
     """Restart the members that do not respond, and return whether the cluster has a quorum again.
 
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
-    disturb a working cluster.
+    disturb a working cluster. Members that are still starting are awaited instead, except for those in ``given_up``.
     """
     unusable = list_abandoned_addresses(operations)
+    # A member that has read its data is silent until the others have, too, and a restart would make it begin again.
+    assessment = operations.assess_cluster()
+    is_any_stopped = any(voter.instance and voter.instance.is_stopped for voter in assessment.voters)
+    if (
+        find_pending_start(assessment, given_up=given_up)
+        and not is_any_stopped
+        and _wait_for_starting_members(operations, given_up)
+    ):
+        return True
     # This is the first stage of a recovery, which no lock may block.
     with open_gate(
         operations.account, operations.stack, "repair", operations.console.print, may_overtake=True
     ) as gate:
-        assessment, restarted = _restart_silent_members(operations, gate, unusable)
+        assessment, restarted = _restart_silent_members(operations, gate, unusable, given_up)
     if assessment.quorum == Quorum.PRESENT:
         operations.wait_until(
             lambda: all(
@@ -64,11 +76,42 @@ def try_regain_quorum(operations: StackOperations) -> bool:
     ]
     quorum_size = compute_quorum_size(assessment.min_voter_count)
     timeout = QUORUM_TIMEOUT_SECONDS if restarted else ELECTION_TIMEOUT_SECONDS
-    return len(voters) >= quorum_size and _wait_for_quorum(operations, voters, quorum_size, timeout)
+    return len(voters) >= quorum_size and (
+        _wait_for_quorum(operations, voters, quorum_size, timeout)
+        or _wait_for_starting_members(operations, given_up, restarted)
+    )
+
+
+def _wait_for_starting_members(
+    operations: StackOperations, given_up: Collection[str], restarted: Collection[str] = ()
+) -> bool:
+    """Wait for as long as starting members can bring the quorum back, and return whether they have.
+
+    ``restarted`` has the addresses of the instances for which the repair has already waited after their restart. One
+    whose agent is still silent has not even booted, so it gets no more time.
+    """
+
+    def find_start(waited: float) -> PendingStart | None:
+        assessment = operations.assess_cluster()
+        restarts = {
+            voter.address: QUORUM_TIMEOUT_SECONDS + waited
+            for voter in assessment.voters
+            if voter.address in restarted and voter.figures.has_agent_answered
+        }
+        return find_pending_start(assessment, restarts, given_up=given_up)
+
+    def wait(seconds: float) -> bool:
+        return operations.wait_until(partial(_has_quorum, operations), seconds, "waiting for a quorum")
+
+    return wait_while_starting(wait, find_start, operations.console)
+
+
+def _has_quorum(operations: StackOperations) -> bool:
+    return assess_cluster(operations.fetch_health_report()).quorum == Quorum.PRESENT
 
 
 def _restart_silent_members(
-    operations: StackOperations, gate: Gate, unusable: set[str]
+    operations: StackOperations, gate: Gate, unusable: set[str], given_up: Collection[str]
 ) -> tuple[Assessment, set[str]]:
     """Restart silent members, and return the last assessment and the addresses of the restarted instances.
 
@@ -96,8 +139,10 @@ def _restart_silent_members(
         # A member that was down during a revocation accepts the revoked client until it has the list.
         if assessment.report.select_problems("revocation"):
             operations.resend_revocation_list()
-        if booted and plan_revival(assessment, unusable | restarted):
-            _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS)
+        has_next = booted and plan_revival(assessment, unusable | restarted)
+        if has_next and not _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS):
+            # The cluster may be working unseen, so the next member must not go down beside one that is starting.
+            _wait_for_starting_members(operations, given_up)
         assessment = operations.assess_cluster()
     return assessment, restarted
 
@@ -116,7 +161,7 @@ def _wait_for_quorum(
 
     def is_outcome_known() -> bool:
         nonlocal has_quorum
-        if has_quorum := assess_cluster(operations.fetch_health_report()).quorum == Quorum.PRESENT:
+        if has_quorum := _has_quorum(operations):
             return True
         statuses = operations.instances.read_statuses(instances)
         failing = sorted(

@@ -29,6 +29,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
     join_names,
 )
+from etcd_resize.planning.health.startup import is_starting
 from etcd_resize.planning.restarts import plan_revival
 from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.cloud import denials, dns_records
@@ -185,7 +186,9 @@ class RepairWorkflow:
         yield from _describe_repairs(
             [*self._plan_cluster_repairs(situation), *operations.plan_certificate_renewal_retry()]
         )
-        if situation.report.recovering:
+        if situation.report.recovery_running:
+            yield "- leave the running repair or restore alone"
+        elif situation.report.recovering:
             yield "- finish the interrupted repair or restore"
         elif _needs_recovery(situation.report):
             done = list_abandoned_addresses(operations)
@@ -195,6 +198,8 @@ class RepairWorkflow:
                 )
                 yield f"- restart {join_names(batch.members)}{condition}"
                 done |= {member.address for member in batch.members}
+            if situation.pending_start:
+                yield f"- wait for the start of {join_names(situation.pending_start.members)}"
             yield "- if the quorum does not return, find the newest data, and ask before rebuilding the cluster from it"
         if operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
             yield "- continue the rollback of the last update"
@@ -250,7 +255,9 @@ class RepairWorkflow:
         if problem := next(check_hidden_voters(situation), None):
             raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
         blocking = {
-            member.name for member in find_members_that_block_joins(situation.assessment) if member.is_wanted
+            member.name
+            for member in find_members_that_block_joins(situation.assessment)
+            if member.is_wanted and not is_starting(situation.assessment, member)
         }
         names = tuple(sorted(blocking - deleted))
         if names:

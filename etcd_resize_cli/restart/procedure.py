@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 
 from rich.console import Console
 
@@ -19,6 +20,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
     join_names,
 )
+from etcd_resize.planning.health.startup import PendingStart, find_pending_start
 from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
@@ -30,9 +32,10 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
+from etcd_resize_cli.restart.starting import wait_while_starting
 
 HEALTH_TIMEOUT_SECONDS = 300.0
-"""How long a member may take to become healthy after a restart of its instance."""
+"""How long a member may take to become healthy after a restart of its instance, unless it is still starting."""
 RECONNECT_TIMEOUT_SECONDS = 15.0
 """How long the members may take to connect to a restarted member, or to notice that their leader is dead."""
 
@@ -71,7 +74,8 @@ def _restart_batches(
         awaited += batch.members
         pending = [name for name in pending if all(member.name != name for member in batch.members)]
         console.print(
-            f"Restarting {join_names(batch.members)}. This takes one to two minutes. {batch.warning}".rstrip()
+            f"Restarting {join_names(batch.members)}. This takes one to two minutes, or longer with much data."
+            f" {batch.warning}".rstrip()
         )
         _announce_restarts(account, stack, batch.members, console)
         with (
@@ -84,7 +88,7 @@ def _restart_batches(
             _restart_instances(
                 account, [member.instance.id for member in batch.members if member.instance], user_data
             )
-            is_healthy = _wait_until_healthy(account, stack, awaited)
+            is_healthy = _wait_until_healthy(account, stack, awaited, console)
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
                 _send_revocation_list(account, stack, console)
@@ -161,14 +165,21 @@ def _restart_instances(account: Account, instances: Collection[str], user_data: 
         restart.result()
 
 
-def _wait_until_healthy(account: Account, stack: Stack, awaited: Collection[AssessedMember]) -> bool:
+def _wait_until_healthy(
+    account: Account, stack: Stack, awaited: Collection[AssessedMember], console: Console
+) -> bool:
     """Wait for these members, and return whether they become healthy before the timeout."""
 
     def are_members_healthy() -> bool:
         healthy = {member.address for member in fetch_health_report(account, stack).members if member.healthy}
         return all(member.address in healthy for member in awaited)
 
-    return poll_until(are_members_healthy, HEALTH_TIMEOUT_SECONDS)
+    def find_start(waited: float) -> PendingStart | None:
+        restarts = {member.address: HEALTH_TIMEOUT_SECONDS + waited for member in awaited}
+        return find_pending_start(assess_cluster(fetch_health_report(account, stack)), restarts)
+
+    wait = partial(poll_until, are_members_healthy)
+    return wait(HEALTH_TIMEOUT_SECONDS) or wait_while_starting(wait, find_start, console)
 
 
 def _may_lack_revocation_list(

@@ -21,6 +21,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.load import describe_excessive_load
 from etcd_resize.planning.health.slowness import describe_slowness, is_short_of_resources
+from etcd_resize.planning.health.startup import is_starting
 from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize.planning.safety import ACCESS_REMEDY, judge_removal
 from etcd_resize_cli.diagnosis import sizing
@@ -31,7 +32,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Subcommand,
 )
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.preconditions import find_obstacle
+from etcd_resize_cli.diagnosis.preconditions import STARTING_OBSTACLE, find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
 
 KINDS_THAT_NEED_REPLACEMENT = {"disk", "port", "crash", "out-of-memory", "partition"}
@@ -45,11 +46,18 @@ UNPROVEN_SLOWNESS_REMEDY = (
 )
 
 
+def check_starting_members(situation: Situation) -> Iterator[Finding]:
+    """Report the members that are still starting, and how long to wait for them."""
+    if pending := situation.pending_start:
+        names = tuple(member.name for member in pending.members)
+        yield replace(Finding.from_problem(pending.problem), members=names, obstacle=STARTING_OBSTACLE)
+
+
 def check_causes(situation: Situation) -> Iterator[Finding]:
     """Report the broken links between members, why each unhealthy member is down, and what holds up a learner.
 
-    A member is left out if another finding gives the reason: its instance does not run, it is slow or cut off, or it
-    waits for the leader.
+    A member is left out if another finding gives the reason: its instance does not run, it is starting, slow or cut
+    off, or it waits for the leader.
     """
     yield from map(Finding.from_problem, situation.report.select_problems("partition"))
     explained = {
@@ -59,6 +67,11 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
             if instance.is_stopped or instance.is_terminated
         ),
         *(member.name for member in situation.slowness.delayed),
+        *(
+            member.name
+            for member in (situation.pending_start.members if situation.pending_start else ())
+            if not member.has_known_cause
+        ),
     }
     # While the stack changes, members start and stop without any fault.
     hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
@@ -132,7 +145,7 @@ def check_restartable_members(situation: Situation) -> Iterator[Finding]:
 def _list_down_members(situation: Situation) -> list[AssessedMember]:
     """Return the stack's members that etcd lists, and that do not serve for a reason of their own.
 
-    Members that are slow, joining, waiting for a quorum or only in need of a new certificate are left out.
+    Members that are starting, slow, joining, waiting for a quorum or only in need of a new certificate are left out.
     A member that should have left counts only while the quorum may need it.
     """
     needs_all = judge_removal(situation.assessment, situation.assessment.unhealthy_voters).is_unsafe
@@ -143,6 +156,7 @@ def _list_down_members(situation: Situation) -> list[AssessedMember]:
         and member.is_own
         and (member.is_wanted or needs_all or situation.is_changing)
         and not (member.is_serving or member in situation.slowness.delayed)
+        and not is_starting(situation.assessment, member)
         and not (situation.is_changing and member.role == Role.LEARNER)
         and not (member.cause and member.cause.kind == "certificate")
         and (situation.report.has_quorum or member.cause or not member.is_responding)

@@ -30,7 +30,15 @@ KINDS_THAT_KEEP_DATA = {"disk", "port", "crash"}
 def check_quorum(situation: Situation) -> Iterator[Finding]:
     """Report an unfinished recovery, a leader that serves nothing, or a quorum that is lost or unknown."""
     assessment = situation.assessment
-    if situation.report.recovering:
+    if situation.report.recovery_running:
+        remedy = (
+            "wait until it has finished, for example with etcd-resize status --wait. If its function has died,"
+            f" {REPAIR_COMMAND} can take it over after a minute"
+        )
+        yield Finding(
+            "quorum", "a repair or a restore is running, so the stack accepts no change", remedy, (REPAIR,)
+        )
+    elif situation.report.recovering:
         text = "a repair or a restore has not finished, so the stack accepts no change"
         yield Finding("quorum", text, actions=(REPAIR,))
     if assessment.quorum == Quorum.PRESENT or is_split_without_majority(situation):
@@ -51,6 +59,9 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     if assessment.quorum == Quorum.LOST:
         text = f"the cluster has no quorum, so clients cannot write{details}"
         yield Finding("quorum", text, "", (REPAIR,), Severity.OUTAGE)
+        return
+    if situation.pending_start:
+        yield Finding("quorum", f"the stack's functions see no quorum{details}", actions=(REPAIR,))
         return
     silent = [voter for voter in assessment.voters if voter.may_vote and not voter.reported.has_answered]
     yield Finding(
@@ -82,7 +93,7 @@ def _suggest_remedy_for_silence(voters: Collection[AssessedMember]) -> str:
 
 
 def explain_why_repair_should_wait(situation: Situation) -> str:
-    """Return why a person must act before ``repair`` can bring the quorum back, or else an empty string.
+    """Return why ``repair`` is not the way to bring the quorum back now, or else an empty string.
 
     A rebuild revokes leases and can lose writes, and it neither opens a port nor frees a disk.
     """
@@ -94,6 +105,8 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
     can_start_instance = any(voter.instance and voter.instance.is_stopped for voter in voters)
     if report.links and report.links.is_partitioned() and not can_start_instance:
         return "Enough members run and have their data, so the quorum returns as soon as they can reach each other"
+    if situation.pending_start and not can_start_instance:
+        return "Enough members run for a quorum, so wait until they have started"
     intact = [
         voter
         for voter in voters

@@ -6,9 +6,11 @@ Tests replace these services with fakes.
 from __future__ import annotations
 
 import os
+import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
@@ -35,6 +37,24 @@ def run_in_thread(task: Callable[[], None]) -> Future[None]:
     future = pool.submit(task)
     pool.shutdown(wait=False)
     return future
+
+
+@contextmanager
+def repeat_in_thread(task: Callable[[], None], interval_seconds: float) -> Iterator[None]:
+    """Repeat a task in another thread while the block runs. The task has ended when the block is left."""
+    finished = threading.Event()
+
+    def repeat() -> None:
+        while not finished.wait(interval_seconds):
+            task()
+
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield
+    finally:
+        finished.set()
+        thread.join()
 
 
 @dataclass(frozen=True)
@@ -67,6 +87,10 @@ class Services:
     """Returns the private hosted zones that are associated with the VPC of this ID and region."""
     run_in_background: Callable[[Callable[[], None]], Future[None]] = run_in_thread
     """Starts a task that must not delay the event."""
+    repeat_in_background: Callable[[Callable[[], None], float], AbstractContextManager[None]] = (
+        repeat_in_thread
+    )
+    """Repeats a task at an interval of this many seconds, even while the block is busy with one long call."""
 
 
 RESPONSE_RESERVE_SECONDS = 15.0

@@ -14,18 +14,21 @@ from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
 from etcd_resize.gate import Gate, LockHeld
+from etcd_resize.maintenance.report.document import build_document
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
 from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
 from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.disruptions import find_disruption
+from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.replacement.healing import (
     FAILED_ZONE_CAUSE,
     HealingState,
     compute_current_outages,
     format_healing_token_prefix,
     plan_healing,
+    record_starting_members,
 )
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize.planning.replacement.refresh import (
@@ -89,6 +92,8 @@ def heal_dead_member(
         now, previous = services.clock.time(), services.state_store.read_member_outages(prefix)
         desired_members = tuple(managed.desired for managed in report.observed.state.members)
         current = compute_current_outages(now, view, desired_members, previous)
+        if current.members:
+            current = record_starting_members(current, assess_cluster(build_document(report)), now)
         healing = HealingState(
             now=now,
             view=view,
@@ -108,7 +113,7 @@ def heal_dead_member(
         if isinstance(step, StartInstance | RebootInstance):
             revived = step.desired.instance
             members = tuple(
-                replace(outage, restart_attempted=True, no_capacity_at=0.0)
+                replace(outage, restart_attempted=True, restarted_at=now, no_capacity_at=0.0)
                 if outage.instance == revived
                 else outage
                 for outage in current.members

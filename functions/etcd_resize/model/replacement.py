@@ -73,6 +73,10 @@ class Outage:
     no_capacity_at: float = 0.0
     """The time at which EC2 had no capacity for the last start, in seconds since the epoch, or 0. Such a start is
     repeated."""
+    restarted_at: float = 0.0
+    """The time of the start or the reboot, in seconds since the epoch, or 0."""
+    seen_starting_at: float = 0.0
+    """The last time at which the member was still starting, in seconds since the epoch, or 0."""
 
 
 @json_keys(observed_at="seen")

@@ -10,6 +10,7 @@ from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
+from etcd_resize.planning.health.startup import is_starting
 from etcd_resize.planning.safety import Risk, judge_stop
 
 
@@ -88,12 +89,13 @@ def plan_revival(assessment: Assessment, excluded_addresses: Collection[str]) ->
     """Decide which silent members a repair restarts next to bring the quorum back. Return None if none is left.
 
     While the quorum is unknown, the cluster may be working. Stopped instances then go first. Running ones follow one
-    at a time, with a warning that the user must confirm.
+    at a time, with a warning that the user must confirm. A member that is still starting is left alone.
     """
     silent = [
         member
         for member in assessment.members
         if member.instance
+        and not is_starting(assessment, member)
         and not (member.is_abandoned or (member.role == Role.ABSENT and assessment.report.has_quorum))
         and not (
             member.is_responding or member.instance.is_terminated or member.address in excluded_addresses

@@ -8,9 +8,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import estimate_first_member_bytes, find_starting_members
 from etcd_resize.errors import (
     Forbidden,
     LockedOut,
@@ -21,7 +22,7 @@ from etcd_resize.errors import (
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
-from etcd_resize.model.records import State
+from etcd_resize.model.records import BOOTSTRAPPING, State
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
@@ -50,6 +51,7 @@ class RecoveryObserver:
 
     _stack: ManagedStack
     _preparation: DataPreparation
+    _given_up: Collection[str]
     _termination_cache: dict[str, bool] = field(default_factory=dict)
 
     def observe_and_check_recoverable(self, state: State) -> Observation:
@@ -75,7 +77,13 @@ class RecoveryObserver:
             raise obstacle
         if is_restore and has_quorum:
             self._stack.connect_to_endpoints(state.endpoints).authorize()
-        return observation
+        if state.recovery.phase == BOOTSTRAPPING:
+            return replace(observation, first_member_bytes=estimate_first_member_bytes(self._stack, state))
+        if is_restore or has_quorum or not state.cluster_id:
+            return observation
+        return replace(
+            observation, pending_start=find_starting_members(self._stack, observation.view, self._given_up)
+        )
 
     def read_instance_statuses(self, state: State) -> SurvivingMembers:
         """Return the status of each member's instance, and EC2's state of the instances that are not ready."""

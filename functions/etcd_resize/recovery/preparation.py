@@ -6,7 +6,6 @@ This module changes neither the stored state nor a member's data.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
@@ -21,7 +20,7 @@ from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
-from etcd_resize.planning.recovery.phases import PreparedData
+from etcd_resize.planning.recovery.phases import PreparedData, is_continuation
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import find_abandoned_members, find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
@@ -53,7 +52,10 @@ class DataPreparation:
         """The prepared snapshot of a restore, or None for a repair."""
         self.lease_summary: LeaseSummary | None = None
         """The summary of the leases in ``requested_snapshot``."""
-        if request.snapshot:
+        if request.snapshot and is_continuation(state, request) and state.recovery.snapshot:
+            # A new search of the live data would disturb the member that is already starting from this file.
+            self.requested_snapshot, self.lease_summary = state.recovery.snapshot, request.confirmed_summary
+        elif request.snapshot:
             self.prepare_requested_snapshot()
 
     def prepare_requested_snapshot(self) -> None:
@@ -134,9 +136,7 @@ class DataPreparation:
         )
         logger.info("snapshot from %s: %s", newest, uri)
 
-    def wait_for_patroni_demotion(
-        self, data: PreparedData, stopped_at: float, write_heartbeat: Callable[[], None]
-    ) -> None:
+    def wait_for_patroni_demotion(self, data: PreparedData, stopped_at: float) -> None:
         """Keep etcd down until the Patroni clusters that are not paused have demoted their primaries.
 
         Raises Refused if the data does not pause the Patroni clusters that the user was told of.
@@ -153,7 +153,6 @@ class DataPreparation:
             logger.info("%s%s", PLAN_LOG_PREFIX, Plan("protect Patroni", (wait,)))
         while clock.monotonic() < min(stopped_at + seconds, self._deadline):
             clock.sleep(1)
-            write_heartbeat()
 
     def _check_patroni_is_paused_as_confirmed(self, summary: LeaseSummary | None) -> None:
         """Raise Refused unless the prepared data pauses exactly the Patroni clusters that the preview has named.

@@ -18,6 +18,7 @@ from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
     Observation,
     is_current_cluster_working,
+    should_continue_bootstrap,
     should_resume_old_cluster,
 )
 from etcd_resize.planning.recovery.plans import find_running_members, has_quorum_without_unreachable
@@ -44,10 +45,9 @@ class RecoveryPreviewer:
     def build_reply(self, state: State) -> RecoveryReply:
         """Observe the cluster, and return the reply to the dry run."""
         snapshot = self._preparation.requested_snapshot
+        observer = RecoveryObserver(self._stack, self._preparation, self._request.give_up)
         try:
-            observation = RecoveryObserver(self._stack, self._preparation).observe_and_check_recoverable(
-                state
-            )
+            observation = observer.observe_and_check_recoverable(state)
         except WorksElsewhere:
             if snapshot:
                 raise
@@ -115,8 +115,14 @@ class RecoveryPreviewer:
         that its leases can be summarized.
         """
         survivors = observation.survivors
-        if is_current_cluster_working(state, observation) or should_resume_old_cluster(state, observation):
+        if (
+            is_current_cluster_working(state, observation)
+            or should_resume_old_cluster(state, observation)
+            or should_continue_bootstrap(state, observation, self._request)
+        ):
             return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names)
+        if observation.pending_start:
+            raise Refused.from_problem(observation.pending_start.problem)
         if error := find_intact_majority_error(state, observation.view, survivors, self._request.give_up):
             raise error
         check_some_disk_has_room(survivors, self._request.give_up)

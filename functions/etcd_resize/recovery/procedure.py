@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -29,6 +29,7 @@ from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.startup import estimate_first_member_bytes, find_starting_members
 from etcd_resize.errors import (
     REPAIR_COMMAND,
     EtcdResizeError,
@@ -37,15 +38,16 @@ from etcd_resize.errors import (
     Refused,
     Retryable,
     Unfinished,
-    Unreached,
 )
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd, Wait
 from etcd_resize.model.records import IDLE, State
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS, is_recovery_running
+from etcd_resize.planning.health.startup import is_first_member_merely_slow
 from etcd_resize.planning.recovery import phases, staging
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
@@ -63,9 +65,7 @@ from etcd_resize.recovery.preview import RecoveryPreviewer
 from etcd_resize.recovery.sources import RepairSources
 from etcd_resize.resources.cluster import resize_cluster
 
-HEARTBEAT_TIMEOUT_SECONDS = 60.0
-"""A recovery that has not written a heartbeat for this long is considered to have ended."""
-HEARTBEAT_INTERVAL_SECONDS = 15.0
+HEARTBEAT_INTERVAL_SECONDS = HEARTBEAT_TIMEOUT_SECONDS / 4
 
 logger = logging.getLogger(__name__)
 
@@ -97,12 +97,7 @@ def _preview_or_run_recovery(services: Services, event: Mapping[str, Any], budge
 
 def _check_no_other_recovery_runs(state: State, request: RecoveryRequest, now: float) -> None:
     """Raise Refused if another run of the command has written a heartbeat recently."""
-    recovery = state.recovery
-    if (
-        recovery.unfinished
-        and recovery.run_id != request.run_id
-        and now - recovery.last_heartbeat < HEARTBEAT_TIMEOUT_SECONDS
-    ):
+    if is_recovery_running(state, now) and state.recovery.run_id != request.run_id:
         raise Refused(
             "another etcd-resize repair or restore is running, or has just ended",
             "run this again in a minute",
@@ -120,7 +115,7 @@ class _RecoveryProcedure:
     ) -> None:
         self._stack, self._request, self._preparation, self._deadline = stack, request, preparation, deadline
         self._clock = stack.services.clock
-        self._observer = RecoveryObserver(stack, preparation)
+        self._observer = RecoveryObserver(stack, preparation, request.give_up)
         self._sources = RepairSources(stack, request, preparation)
         self._progress = RecoveryProgress(preparation.requested_snapshot)
         self._old_view: ClusterView | None = None
@@ -145,7 +140,8 @@ class _RecoveryProcedure:
             return self._record_foreign_endpoints(reason.view)
         self._acquire_lock(state)
         try:
-            return self._apply_steps_until_reply()
+            with self._keep_heartbeat():
+                return self._apply_steps_until_reply()
         except (Refused, Retryable) as reason:
             error = reason.with_context("the cluster is unchanged") if self._undo_or_release() else reason
             if self._failed_source:
@@ -167,6 +163,7 @@ class _RecoveryProcedure:
             phases.ReportNoData: self._report_no_data,
             phases.AwaitNewInstances: self._await_new_instances,
             phases.ChooseBootstrapMember: self._choose_bootstrap_member,
+            phases.ContinueBootstrap: lambda _: self._take_over(self._stack.state),
             phases.AdoptRunningCluster: self._adopt_running_cluster,
             phases.JoinMembers: self._join_members,
             phases.ResumeOldCluster: self._resume_old_cluster_and_observe,
@@ -268,7 +265,7 @@ class _RecoveryProcedure:
 
         survivors = self._executor.run_loop_until_done_or_out_of_time(
             self._executor.create_loop(None, {StopEtcd: stop_member}),
-            self._poll_instances_and_write_heartbeat,
+            self._poll_instances,
             lambda survivors, _: plan_stop_members(
                 survivors, frozenset(commanded_instances), left_running, view
             ),
@@ -306,7 +303,7 @@ class _RecoveryProcedure:
             )
         self._failed_source = None
         if self._observation.survivors.responding_members:  # New instances take longer to boot.
-            preparation.wait_for_patroni_demotion(data, self._stopped_at, self._write_heartbeat_if_due)
+            preparation.wait_for_patroni_demotion(data, self._stopped_at)
         self._progress = replace(self._progress, data=data)
 
     def _report_no_data(self, step: phases.ReportNoData) -> RecoveryReply:
@@ -337,9 +334,13 @@ class _RecoveryProcedure:
         return {"Replace": "all"}
 
     def _adopt_running_cluster(self, step: phases.AdoptRunningCluster) -> None:
-        state = self._stack.state
-        state = replace(state, recovery=replace(state.recovery, run_id=self._request.run_id))
-        self._write_state_with_heartbeat(state.with_cluster_id(step.cluster_id))
+        self._take_over(self._stack.state.with_cluster_id(step.cluster_id))
+
+    def _take_over(self, state: State) -> None:
+        """Continue the recovery that an earlier invocation has begun, without stopping any member again."""
+        self._write_state_with_heartbeat(
+            replace(state, recovery=replace(state.recovery, run_id=self._request.run_id))
+        )
         self._executor.statuses |= self._observation.survivors.statuses
         self._progress = replace(self._progress, has_begun=True)
 
@@ -395,8 +396,17 @@ class _RecoveryProcedure:
         """
         if isinstance(reason, LockedOut):  # The new cluster is already running.
             raise reason
-        survivors, source = self._poll_instances_and_write_heartbeat(), self._data.source
+        survivors, source = self._poll_instances(), self._data.source
         status = survivors.statuses[member.identity]
+        if is_first_member_merely_slow(status, estimate_first_member_bytes(self._stack, self._stack.state)):
+            raise Refused(
+                f"{member.name} has not started the new cluster in time. It shows no fault, so it is left running."
+                " etcd starts slowly if its data outgrows the memory",
+                f"to keep waiting, run {REPAIR_COMMAND}. To try another member, stop the instance {member.instance},"
+                " and repeat the command that began this recovery",
+            ) from reason
+        if self._request.lossless:  # The user has confirmed no choice of data.
+            raise Refused(reason.problem.text, f"run {REPAIR_COMMAND} again") from reason
         # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
         output = status.last_message if status.stopped else status.fatal_error or status.last_message
         is_damaged = indicates_damaged_data(output)
@@ -439,7 +449,7 @@ class _RecoveryProcedure:
         """
         if not self._stack.state.recovery.unfinished:
             return not self._progress.has_begun
-        with suppress(EtcdResizeError):
+        with suppress(EtcdResizeError), self._keep_heartbeat():
             if self._try_resume_old_cluster():
                 return True
         with suppress(EtcdResizeError):  # A later event may hold the lock.
@@ -455,7 +465,7 @@ class _RecoveryProcedure:
 
     def _try_resume_old_cluster(self) -> bool:
         """Undo the recovery if that is safe, and return whether it was undone."""
-        survivors = self._poll_instances_and_write_heartbeat()
+        survivors = self._poll_instances()
         if is_safe := phases.can_undo(self._stack.state, survivors):
             checkpoint = self._stack.state.checkpoint
             self._resume_old_cluster(survivors, expects_quorum=bool(checkpoint and checkpoint.had_quorum))
@@ -483,13 +493,20 @@ class _RecoveryProcedure:
         returns immediately if too few members were resumed for a quorum.
         """
         state = self._stack.state
-        deadline = min(self._clock.monotonic() + HEALTH_TIMEOUT_SECONDS, self._deadline)
-        while 2 * resumed_count > len(state.members) and self._clock.monotonic() < deadline:
-            with suppress(Unreached):
-                view = self._observer.try_read_cluster_view(state.endpoints)
-                if view and sum(member.health.serving for member in view.voters) >= resumed_count:
-                    return
-            self._clock.sleep(0.5)
+        if 2 * resumed_count <= len(state.members):
+            return
+
+        def plan_wait(view: ClusterView | None, _: object) -> Plan:
+            are_back = view and sum(member.health.serving for member in view.voters) >= resumed_count
+            wait = Wait(
+                "resume", "the members are not healthy yet", HEALTH_TIMEOUT_SECONDS, extends_for_starts=True
+            )
+            return Plan("resume the cluster", () if are_back else (wait,))
+
+        with suppress(GaveUp):
+            self._executor.create_loop(None).run(
+                lambda: self._observer.try_read_cluster_view(state.endpoints), plan_wait
+            )
 
     # --- Replies ---
 
@@ -500,14 +517,19 @@ class _RecoveryProcedure:
         return self._build_replace_reply(view)
 
     def _build_replace_reply(self, view: ClusterView | None) -> RecoveryReply:
-        """Return the reply that names the stack's members that are not in the cluster, or are unhealthy."""
+        """Return the reply that names the stack's members that are not in the cluster, or are unhealthy.
+
+        A member that is still starting is not named.
+        """
+        pending = find_starting_members(self._stack, view, self._request.give_up)
+        starting = {member.address for member in pending.members} if pending else set()
         lost_names = [
             managed.name
             for managed in self._stack.state.members
             if not (
                 view
                 and (member := view.find_member_by_url(managed.identity.peer_url))
-                and member.health.serving
+                and (member.health.serving or managed.identity.address in starting)
             )
         ]
         return {"Replace": ", ".join(sorted(lost_names))}
@@ -516,6 +538,8 @@ class _RecoveryProcedure:
 
     def _acquire_lock(self, state: State) -> None:
         """Take the cluster's lock, and store the phase if an earlier release has left a recovery without one."""
+        # The preparation of a large snapshot takes minutes, in which another recovery may have begun.
+        _check_no_other_recovery_runs(self._stack.state, self._request, self._clock.time())
         request = self._build_cluster_request(state, ())
         lock = self._stack.acquire_lock(request)
         self._executor = StepExecutor(self._stack, request, self._deadline)
@@ -523,25 +547,26 @@ class _RecoveryProcedure:
         if (completed_state := backfill_recovery_phase(lock.state)) != lock.state:
             lock.write_state(completed_state)
 
-    def _poll_instances_and_write_heartbeat(self) -> SurvivingMembers:
-        """Poll the members' instances, and return their statuses.
-
-        This also passes the statuses to the executor, and refreshes the recovery's heartbeat in S3 if that is due.
-        """
+    def _poll_instances(self) -> SurvivingMembers:
+        """Poll the members' instances, pass their statuses to the executor, and return them."""
         survivors = self._observer.read_instance_statuses(self._stack.state)
         self._executor.statuses |= survivors.statuses
-        self._write_heartbeat_if_due()
         return survivors
 
     def _write_state_with_heartbeat(self, state: State) -> None:
         recovery = replace(state.recovery, last_heartbeat=self._clock.time())
         self._stack.lock.write_state(replace(state, recovery=recovery))
 
-    def _write_heartbeat_if_due(self) -> None:
-        """Refresh the heartbeat in the stored state, so that no other recovery starts in the meantime."""
-        state = self._stack.state
-        if self._clock.time() - state.recovery.last_heartbeat > HEARTBEAT_INTERVAL_SECONDS:
-            self._write_state_with_heartbeat(state)
+    def _keep_heartbeat(self) -> AbstractContextManager[None]:
+        """Refresh the heartbeat while the block runs, so that no other recovery starts, however long a step takes."""
+
+        def write_heartbeat() -> None:
+            try:
+                self._stack.lock.write_recovery_heartbeat(self._clock.time())
+            except EtcdResizeError as error:  # If the lock is lost, the next step notices that.
+                logger.warning("cannot write the heartbeat: %s", error)
+
+        return self._stack.services.repeat_in_background(write_heartbeat, HEARTBEAT_INTERVAL_SECONDS)
 
     def _build_cluster_request(self, state: State, desired_members: tuple[DesiredMember, ...]) -> Request:
         """Build a synthetic CloudFormation Update request of ``Custom::EtcdCluster`` for this recovery.

@@ -14,8 +14,9 @@ from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.restore_sources import describe_snapshot_as_source, replace_origin_if_unreadable
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.errors import Problem, Refused, Retryable
+from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.maintenance.observation import add_comparison_and_history, observe_members
-from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.maintenance.report.document import build_document
 from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.model import snapshot_names
@@ -23,11 +24,10 @@ from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapshot
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.report import HealthReport
-from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import DeletionEvidence, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
+from etcd_resize.planning.health.startup import START_GRACE_SECONDS, find_pending_start
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_current_cluster
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
@@ -69,6 +69,10 @@ class LastSnapshotSaver:
                     logger.info("%s%s", PLAN_LOG_PREFIX, plan)
                     protected = protect_instances(self._stack, self._state.members)
                     wait_until = min(clock.monotonic() + QUORUM_TIMEOUT_SECONDS, self._executor.deadline)
+                if find_pending_start(evidence.assessment):
+                    # The snapshot must still fit into this invocation.
+                    latest = self._executor.deadline - SNAPSHOT_TIMEOUT_SECONDS
+                    wait_until = max(wait_until, min(clock.monotonic() + START_GRACE_SECONDS, latest))
                 if clock.monotonic() < wait_until:
                     logger.info("%sthe last snapshot needs a quorum", WAIT_LOG_PREFIX)
                     clock.sleep(POLL_INTERVAL_SECONDS)
@@ -99,7 +103,7 @@ class LastSnapshotSaver:
     def _observe(self) -> tuple[ClusterView | None, DeletionEvidence]:
         """Assess the cluster as ``etcd-resize status`` does. Without a quorum, also look for other data to save."""
         observed = self._observe_members()
-        report = from_dict(HealthReport, serialize_report(build_report(observed)))
+        report = build_document(build_report(observed))
         try:
             evidence = DeletionEvidence(assess_cluster(report, self._describe_instances()))
         except Refused as error:

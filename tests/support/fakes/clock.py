@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 
@@ -21,5 +22,23 @@ class FakeClock:
 
     def sleep(self, seconds: float) -> None:
         self.now += seconds
-        for tick in self.ticks:
+        for tick in [*self.ticks]:
             tick()
+
+    @contextmanager
+    def repeat(self, task: Callable[[], None], interval_seconds: float) -> Iterator[None]:
+        """Repeat a task while time passes in the block, as another thread would."""
+        due_at = self.now + interval_seconds
+
+        def run_if_due() -> None:
+            nonlocal due_at
+            if self.now >= due_at:
+                due_at = self.now + interval_seconds
+                task()
+
+        # One sleep can span many intervals, and whoever looks at its end must see the task's effect.
+        self.ticks.insert(0, run_if_due)
+        try:
+            yield
+        finally:
+            self.ticks[:] = [tick for tick in self.ticks if tick is not run_if_due]

@@ -73,7 +73,7 @@ class MemberEvidence:
 
     @property
     def exits(self) -> int | None:
-        """Return how often etcd has exited. systemd's count comes second, because it can include the attempts to join."""
+        """Return how often etcd has exited. systemd's count comes second, as it can include attempts to join."""
         return self.status.exit_count or self.status.restarts
 
     @property

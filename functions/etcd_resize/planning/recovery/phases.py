@@ -34,6 +34,7 @@ from etcd_resize.model.records import (
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.health.startup import PendingStart, is_first_member_merely_slow
 from etcd_resize.planning.recovery.fencing import find_unstopped_instances
 from etcd_resize.planning.recovery.plans import SurvivingMembers, sort_stopped_members_by_revision
 from etcd_resize.planning.recovery.sources import (
@@ -52,6 +53,10 @@ class Observation:
     view: ClusterView | None
     """The view of the cluster, or None if no member responds or the members were stopped."""
     survivors: SurvivingMembers
+    first_member_bytes: int = 0
+    """The size of the data from which a member is starting the new cluster, or 0 in any other phase."""
+    pending_start: PendingStart | None = None
+    """The members that are still starting, if they can bring a missing quorum back."""
 
     @property
     def has_quorum(self) -> bool:
@@ -164,6 +169,13 @@ class ChooseBootstrapMember(Step):
 
 
 @dataclass(frozen=True)
+class ContinueBootstrap(Step):
+    """Stay in the phase ``bootstrapping``, because the chosen member is still at work on the new cluster."""
+
+    text = "continue with the member that is starting the new cluster"
+
+
+@dataclass(frozen=True)
 class AdoptRunningCluster(Step):
     """Enter the phase ``joining``, because an interrupted recovery has left a working cluster."""
 
@@ -201,8 +213,8 @@ def decide_next_step(
     if phase == STOPPED:
         return _decide_step_after_stop(state, survivors, request, progress)
     if phase == BOOTSTRAPPING:
-        stopped = sort_stopped_members_by_revision(survivors)
-        return JoinMembers(tuple(sorted(stopped, key=lambda member: str(member) != state.bootstrap_member)))
+        first = [state.first_member.desired] if state.first_member else []
+        return JoinMembers(tuple(dict.fromkeys([*first, *sort_stopped_members_by_revision(survivors)])))
     if phase == JOINING:
         return JoinMembers(
             tuple(managed.desired for managed in survivors.members if _can_join(managed, observation))
@@ -228,17 +240,57 @@ def _decide_first_step(
         return ResumeOldCluster()
     if view and is_working and (is_same_restore or not snapshot):
         return AdoptRunningCluster(view.cluster_id) if recovery.unfinished else ReportLostMembers()
-    if request.lossless:
-        return Refuse("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
-    if not snapshot and (
-        error := find_intact_majority_error(state, view, observation.survivors, request.give_up)
-    ):
-        return Refuse(error.problem.text, error.problem.remedy)
+    if (is_same_restore or not snapshot) and should_continue_bootstrap(state, observation, request):
+        return ContinueBootstrap()
+    if not snapshot and (refusal := _plan_refusal_of_rebuild(state, observation, request)):
+        return refusal
     if snapshot and (
         member := choose_staging_member(state, view, observation.survivors, snapshot, progress.staging)
     ):
         return StageData(member, snapshot)
     return BeginRecovery(needs_final_snapshot=bool(snapshot) and not is_same_restore)
+
+
+def _plan_refusal_of_rebuild(
+    state: State, observation: Observation, request: RecoveryRequest
+) -> Refuse | None:
+    """Return a refusal if a repair must not stop the members, although the functions see no quorum."""
+    if pending := observation.pending_start:
+        return Refuse(pending.problem.text, pending.problem.remedy)
+    if request.lossless:
+        return Refuse("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
+    error = find_intact_majority_error(state, observation.view, observation.survivors, request.give_up)
+    return Refuse(error.problem.text, error.problem.remedy) if error else None
+
+
+def is_continuation(state: State, request: RecoveryRequest) -> bool:
+    """Return whether the request repeats one that ran out of time after choosing the first member.
+
+    A request that fails clears its heartbeat, so the next one of the same run is no continuation.
+    """
+    recovery = state.recovery
+    is_same_run = recovery.run_id == request.run_id and bool(recovery.last_heartbeat) and not request.dry_run
+    return is_same_run and recovery.phase in {BOOTSTRAPPING, JOINING}
+
+
+def should_continue_bootstrap(state: State, observation: Observation, request: RecoveryRequest) -> bool:
+    """Return whether to go on waiting for the member that an earlier invocation has told to start the new cluster.
+
+    A stop would discard its progress. It is still necessary if another member may be running the old cluster.
+    """
+    first, survivors = state.first_member, observation.survivors
+    if state.recovery.phase != BOOTSTRAPPING or not first or first.name in request.give_up:
+        return False
+    others = (managed for managed in survivors.responding_members if managed != first)
+    is_old_cluster_answering = observation.view and not is_current_cluster(state, observation.view)
+    if is_old_cluster_answering or not all(
+        survivors.get_instance_status(managed).stopped for managed in others
+    ):
+        return False
+    status = survivors.get_instance_status(first)
+    if is_continuation(state, request):
+        return not (status.stopped or survivors.is_instance_stopped(first))
+    return is_first_member_merely_slow(status, observation.first_member_bytes)
 
 
 def _decide_step_after_stop(

@@ -9,7 +9,7 @@ it waits while the member's zone is known to have failed, because the update wou
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.instances import TERMINATED, Ec2Status
@@ -24,6 +24,8 @@ from etcd_resize.model.plan import (
 )
 from etcd_resize.model.replacement import Outage, Outages
 from etcd_resize.model.stack_description import StackDescription
+from etcd_resize.planning.health.assessment import Assessment
+from etcd_resize.planning.health.startup import find_pending_start
 from etcd_resize.planning.replacement.self_update import (
     find_self_update_problem,
     plan_wait_if_members_diverged,
@@ -41,8 +43,8 @@ from etcd_resize.planning.safety import (
 )
 
 HEALING_GRACE_SECONDS = 120.0
-"""How long a member must be unhealthy before healing starts. This is longer than an election or a restart of etcd
-takes."""
+"""How long a member must be unhealthy before healing starts. This is longer than an election or a restart of a
+small member takes."""
 MAX_OBSERVATION_GAP_SECONDS = 300.0
 """If the cluster has not been observed for this long, earlier outages are discarded, because the members may have
 recovered in between."""
@@ -72,6 +74,16 @@ class HealingState:
     """The availability zones that EC2 is known to report as impaired or unavailable."""
     divergences: tuple[Divergence, ...] = ()
     """The members that may have writes which the cluster lacks."""
+
+    def is_starting(self, desired: DesiredMember) -> bool:
+        """Return whether a member is still starting, or was so just before its agent missed a check."""
+        outage = self.outages.get(desired.instance)
+        return bool(
+            outage
+            and outage.seen_starting_at
+            and self.now - outage.seen_starting_at < HEALING_GRACE_SECONDS
+            and self.instances[desired.instance].state == "running"
+        )
 
     def lacks_capacity(self, desired: DesiredMember) -> bool:
         """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
@@ -111,6 +123,28 @@ def compute_current_outages(
     )
 
 
+def record_starting_members(outages: Outages, assessment: Assessment, now: float) -> Outages:
+    """Return the outages with the time at which each member was last seen starting.
+
+    A silent agent changes nothing. After a reboot, it does not even show that the instance has booted.
+    """
+    addresses = {managed.instance: managed.address for managed in assessment.report.managed}
+    answering = {member.address for member in assessment.members if member.figures.has_agent_answered}
+    known = [outage for outage in outages.members if addresses.get(outage.instance) in answering]
+    restarts = {
+        addresses[outage.instance]: now - outage.restarted_at for outage in known if outage.restarted_at
+    }
+    pending = find_pending_start(assessment, restarts)
+    starting = {member.address for member in pending.members} if pending else set()
+    members = (
+        replace(outage, seen_starting_at=now if addresses[outage.instance] in starting else 0.0)
+        if outage in known
+        else outage
+        for outage in outages.members
+    )
+    return replace(outages, members=tuple(members))
+
+
 def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     """Plan to restart or replace the instances of unhealthy members.
 
@@ -136,7 +170,9 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
         return Plan(goal, (uncertainty,))
     # A diverged member that was stopped by hand would serve its clients again.
     diverged = {divergence.instance for divergence in healing.divergences}
-    silent = [desired for desired in down if desired.instance not in diverged]
+    silent = [
+        desired for desired in down if not (desired.instance in diverged or healing.is_starting(desired))
+    ]
     restarts = tuple(step for desired in silent if (step := _plan_instance_restart(healing, desired)))
     return Plan(goal, restarts or (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
 
@@ -186,12 +222,19 @@ def _plan_member_replacement(
     """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
     return (
         plan_wait_if_members_diverged(healing.divergences)
+        or _plan_wait_if_any_member_starting(healing)
         or _plan_wait_if_zone_failed(healing, desired)
         or _plan_wait_if_replacement_unsafe(healing.view, desired)
         or _plan_wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or _plan_wait_if_stack_blocked_or_snapshot_stale(healing, desired)
         or ReplaceMember(desired)
     )
+
+
+def _plan_wait_if_any_member_starting(healing: HealingState) -> Wait | None:
+    """Return a ``Wait`` step if a member is still starting. No other one could be replaced beside it, either."""
+    starting = next(filter(healing.is_starting, healing.managed_members), None)
+    return Wait("starting", f"{starting.name} is still starting, so it is left alone") if starting else None
 
 
 def _plan_wait_if_zone_failed(healing: HealingState, desired: DesiredMember) -> Wait | None:
