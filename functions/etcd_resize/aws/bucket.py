@@ -479,7 +479,7 @@ class SnapshotStore(ObjectStore):
     def find_newest_snapshot_size(self, cluster: str) -> int | None:
         """Return the size of the cluster's newest snapshot in bytes, or None. This needs no permission to read it."""
         entries = self._list_snapshots_oldest_first(cluster)
-        return entries[-1].get("Size") if entries else None
+        return int(entries[-1]["Size"]) if entries else None
 
     def _list_snapshots_oldest_first(self, cluster: str) -> list[dict[str, Any]]:
         entries = self._list_objects(f"{cluster}/snapshots/")

@@ -89,11 +89,11 @@ class ControlLoop:
     progress: Progress = field(default_factory=Progress)
     max_rejections: float = float("inf")
     """How often a disruptive step may be rejected without effect. By default, it is retried until the deadline."""
-    explain_start: Callable[[], Problem | None] | None = None
-    """Returns the reason to keep waiting if a member is still starting. Without it, no wait is extended."""
+    explain_start: Callable[[], Wait | None] | None = None
+    """Returns a wait for the members that are still starting, if there are any. Without it, no wait is extended."""
     _start_checked_at: float = float("-inf")
-    _last_start: tuple[Problem, float] | None = None
-    """The last reason that ``explain_start`` has given, and the time of that."""
+    _last_start: tuple[Wait, float] | None = None
+    """The last wait that ``explain_start`` has returned, and the time of that."""
     _attempts: dict[tuple[type, int], _Attempts] = field(default_factory=lambda: defaultdict(_Attempts))
     """The attempts so far, by the type of the step and the ID of its member."""
     _wait_cause: str = ""
@@ -238,12 +238,12 @@ class ControlLoop:
             and now - self._start_checked_at >= START_CHECK_INTERVAL_SECONDS
         ):
             self._start_checked_at = now
-            if reason := self.explain_start():
-                self._last_start = reason, self.clock.monotonic()
+            if start := self.explain_start():
+                self._last_start = start, self.clock.monotonic()
         if self._last_start:
-            problem, seen_at = self._last_start
-            if now - seen_at < START_GRACE_SECONDS:
-                return replace(wait, reason=problem.text, remedy=problem.remedy, timeout=float("inf"))
+            start, seen_at = self._last_start
+            if now - seen_at < min(start.timeout, START_GRACE_SECONDS):
+                return replace(wait, reason=start.reason, remedy=start.remedy, timeout=float("inf"))
         return wait
 
     def _sleep_within_deadline(self, reason: str, seconds: float, remedy: str = "") -> None:

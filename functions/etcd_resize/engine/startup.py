@@ -7,9 +7,10 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Problem, Refused, Retryable
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import State
 from etcd_resize.model.report import HealthReport, StoredMember
 from etcd_resize.planning.health import startup
@@ -25,8 +26,8 @@ receive the leader's whole database."""
 logger = logging.getLogger(__name__)
 
 
-def explain_pending_start(stack: ManagedStack) -> Problem | None:
-    """Observe the members, and return why a wait for them should continue, or None if nothing speaks for that."""
+def explain_pending_start(stack: ManagedStack) -> Wait | None:
+    """Observe the members, and return a wait that says which are still starting, or None if nothing shows that."""
     try:
         state = stack.state
         if not state.cluster_id:
@@ -38,7 +39,7 @@ def explain_pending_start(stack: ManagedStack) -> Problem | None:
     pending = startup.find_pending_start(
         assessment, _read_own_restarts(stack, assessment), min_restart_seconds=MIN_RESTART_SECONDS
     )
-    return pending.problem if pending else None
+    return pending.wait if pending else None
 
 
 def find_starting_members(
@@ -69,11 +70,11 @@ def estimate_first_member_bytes(stack: ManagedStack, state: State) -> int:
     return read_snapshot_size_if_needed(stack, None) or stack.settings.quota
 
 
-def _explain_first_start(stack: ManagedStack, state: State) -> Problem | None:
+def _explain_first_start(stack: ManagedStack, state: State) -> Wait | None:
     if not (first := state.first_member):
         return None
     status = stack.services.proxy.get_instance_statuses([first.identity])[first.identity]
-    return startup.explain_first_start(first.name, status, estimate_first_member_bytes(stack, state))
+    return startup.plan_wait_for_first_member(first.name, status, estimate_first_member_bytes(stack, state))
 
 
 def _assess_members(stack: ManagedStack, state: State, view: ClusterView | None) -> Assessment:

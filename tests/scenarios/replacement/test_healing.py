@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
 import pytest
 
@@ -106,7 +106,15 @@ def test_unresponsive_instance_is_rebooted_once(cluster: HealingCluster) -> None
     for _ in range(8):
         cluster.run_health_checks()
     assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(3)}"]
-    assert cluster.read_outages() == (Outage(cluster.find_instance_id(3), since, restart_attempted=True),)
+    assert cluster.read_outages() == (
+        Outage(
+            cluster.find_instance_id(3),
+            since,
+            restart_attempted=True,
+            restarted_at=since + 120,
+            seen_starting_at=ANY,
+        ),
+    )
 
 
 def test_failed_restart_is_not_retried(cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -166,6 +166,7 @@ class FakeBucket(StateStore, KeyStore):
 
     # The real method decides which objects count as snapshots of the cluster.
     _list_snapshots_oldest_first: ClassVar[Any] = SnapshotStore._list_snapshots_oldest_first
+    find_newest_snapshot_size: ClassVar[Any] = SnapshotStore.find_newest_snapshot_size
 
     def _list_objects(self, prefix: str, key: str = "Contents", **options: str) -> list[dict[str, Any]]:
         if "/snapshots/" not in prefix:

@@ -204,6 +204,7 @@ class FakeStack(FakeCloudFormation):
             open_hosted_zone=self.route53.open_zone,  # type: ignore[arg-type]
             list_vpc_zones=self.route53.list_vpc_zones,
             run_in_background=run_immediately,
+            repeat_in_background=self.clock.repeat,
         )
 
     def check_urls_reachable(self, urls: Iterable[str]) -> None:
@@ -290,7 +291,9 @@ class FakeStack(FakeCloudFormation):
             return replace(status, stopped=False, revision=0, unit_state="deactivating")
         started_at = machine.started_at or machine.joined_at or machine.ready_at
         if machine.is_activating and now < started_at:
-            return replace(status, joined=False, last_message="", unit_state="inactive", restarts=0)
+            return replace(
+                status, joined=False, last_message="is restoring data", unit_state="inactive", restarts=0
+            )
         if not (self.durations.start and status.joined and (member := self._find_member(machine))):
             return status
         if machine.stopped:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from etcd_resize.errors import Problem
 from etcd_resize.model.instance_status import READY, RESTORING_PREFIX, InstanceStatus
 from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.plan import Wait
 from etcd_resize.model.report import HealthReport
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, join_names
 from etcd_resize.planning.health.causes import find_cause_on_instance
@@ -43,13 +44,21 @@ class PendingStart:
     @property
     def problem(self) -> Problem:
         """Return the description for a user, whose remedy says how long to wait."""
-        verb = "is" if len(self.members) == 1 else "are"
+        names, verb = join_names(self.members), "is" if len(self.members) == 1 else "are"
+        text = f"{names} {verb} still starting, and etcd answers only when it has read all its data"
+        if any(member.figures.activating_seconds is None for member in self.members):
+            text = f"{names} may need more time after a planned restart or pause, and {verb} not healthy yet"
         return Problem(
             "starting",
-            f"{join_names(self.members)} {verb} still starting, and etcd answers only when it has read all its data",
+            text,
             f"wait for up to {math.ceil(self.seconds_left / 60)} min, for example with"
             f" etcd-resize status --wait {self.seconds_left}",
         )
+
+    @property
+    def wait(self) -> Wait:
+        """Return the step that waits for the members."""
+        return Wait("starting", self.problem.text, self.seconds_left, remedy=self.problem.remedy)
 
 
 def compute_start_allowance(data_bytes: int) -> int:
@@ -147,9 +156,14 @@ def is_first_member_merely_slow(status: InstanceStatus, data_bytes: int) -> bool
     return is_first_member_at_work(status) and compute_start_allowance(data_bytes) > START_GRACE_SECONDS
 
 
-def explain_first_start(name: str, status: InstanceStatus, data_bytes: int) -> Problem | None:
-    """Return the reason to keep waiting for a first member, or None. Its allowance begins after the unpacking."""
-    has_time_left = (status.etcd_uptime_seconds or 0) < compute_start_allowance(data_bytes)
-    if has_time_left and is_first_member_merely_slow(status, data_bytes):
-        return Problem("starting", f"{name} is still loading the data of the new cluster", SLOW_START_REMEDY)
-    return None
+def plan_wait_for_first_member(name: str, status: InstanceStatus, data_bytes: int) -> Wait | None:
+    """Return a wait for a first member that is still starting, or None. Its allowance begins after the unpacking."""
+    seconds_left = compute_start_allowance(data_bytes) - (status.etcd_uptime_seconds or 0)
+    if seconds_left <= 0 or not is_first_member_merely_slow(status, data_bytes):
+        return None
+    return Wait(
+        "starting",
+        f"{name} is still loading the data of the new cluster",
+        seconds_left,
+        remedy=SLOW_START_REMEDY,
+    )
