@@ -15,11 +15,10 @@ from http import HTTPStatus
 from operator import itemgetter
 from typing import Any, TypeVar
 
-import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors
+from etcd_resize.aws import CLIENT_CONFIG, create_client, get_error_code, paginate, translate_aws_errors
 from etcd_resize.aws.multipart import (
     Original,
     SourceObject,
@@ -83,7 +82,7 @@ class ObjectStore:
     def _s3(self) -> Any:
         if self._client is not None:
             return self._client
-        client = boto3.client("s3", config=CLIENT_CONFIG.merge(self._config))
+        client = create_client("s3", CLIENT_CONFIG.merge(self._config))
         client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         return client
 
@@ -122,25 +121,25 @@ class ObjectStore:
         return response
 
     def _replace_if_unchanged(self, key: str, body: bytes) -> bool:
-        """Replace an object that was read before. Returns False if another writer has changed it since.
+        """Replace an object that was read before. Returns False if another writer has changed it since."""
+        return self._try_conditional_write(
+            key, body, lambda condition: self._put_object(key, body, **condition)
+        )
 
-        A rejected write still counts as a success if the object has the new content. ``StateStore.write_state``
-        explains why.
-        """
-        written = self._try_conditional_write(key, lambda condition: self._put_object(key, body, **condition))
-        return written or self._get_object(key) == body
-
-    def _try_conditional_write(self, key: str, write: Callable[[Mapping[str, str]], None]) -> bool:
+    def _try_conditional_write(
+        self, key: str, body: bytes, write: Callable[[Mapping[str, str]], None]
+    ) -> bool:
         """Write an S3 object only if it is unchanged since it was last read, and return whether that succeeded.
 
-        ``write`` receives the S3 precondition, which uses the ETag from the last read or write of ``key``.
+        ``write`` receives the S3 precondition, which uses the ETag from the last read or write of ``key``. A rejected
+        write still counts as a success if the object has the content ``body``. ``StateStore.write_state`` explains why.
         """
         etag = self._etags.get(key)
         try:
             write({"IfMatch": etag} if etag else {"IfNoneMatch": "*"})
         except Refused as error:
             if is_precondition_failure(error):
-                return False
+                return self._get_object(key) == body
             raise
         return True
 
@@ -605,7 +604,7 @@ class KeyStore(ObjectStore):
         """
         key = f"{cluster}/{name}"
         return self._try_conditional_write(
-            key, lambda condition: self._put_encrypted(key, document, condition)
+            key, document, lambda condition: self._put_encrypted(key, document, condition)
         )
 
     def read_object_from_other_bucket(self, location: str) -> bytes | None:

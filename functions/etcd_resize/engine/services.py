@@ -19,6 +19,7 @@ from etcd_resize.aws.bucket import Bucket, KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.aws.retries import RESPONSE_RESERVE_SECONDS
 from etcd_resize.aws.route53 import HostedZone, list_vpc_zones
 from etcd_resize.etcd import published
 from etcd_resize.etcd.proxy_client import ProxyClient
@@ -91,10 +92,6 @@ class Services:
         repeat_in_thread
     )
     """Repeats a task at an interval of this many seconds, even while the block is busy with one long call."""
-
-
-RESPONSE_RESERVE_SECONDS = 15.0
-"""The part of the Lambda timeout that is reserved for sending the response."""
 
 
 def create_services() -> Services:

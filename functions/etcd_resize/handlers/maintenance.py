@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from etcd_resize.aws.retries import limit_retries
 from etcd_resize.engine import snapshots
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import create_services, get_time_budget
@@ -119,6 +120,7 @@ ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
 )  # fmt: skip
 
 
+@limit_retries()
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Run the maintenance action that the Lambda event names, such as ``{"action": "snapshot"}``."""
     return run_maintenance_action(

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, EndpointConnectionError
 
 from etcd_resize.model.maintenance_operations import CreateSnapshot
 from etcd_resize_cli.cloud import instance_power, invocations
@@ -14,6 +14,8 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, describe_stack
 from etcd_resize_cli.errors import CommandError
+from tests.support.fakes.account import FakeAccount
+from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.scripted_aws import (
     Response,
     ScriptedAws,
@@ -136,3 +138,19 @@ def test_invocation_that_changes_something_is_not_repeated_after_a_lost_response
     with pytest.raises(BotoCoreError, match="may be running"):
         invocations.send_request(Account(), STACK, CreateSnapshot())
     assert len(aws.requests) == 1
+
+
+def test_status_waits_through_an_outage_unless_its_first_call_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    account, clock = FakeAccount("etcd"), FakeClock(now=0)
+    for module in ("cloud.outages", "cloud.invocations", "subcommands.status"):
+        monkeypatch.setattr(f"etcd_resize_cli.{module}.time", clock)
+
+    def fail(operation: str, _: object) -> None:
+        if clock.now < 100 and (clock.now > 3 or operation == "invoke"):
+            raise EndpointConnectionError(endpoint_url="https://127.0.0.1")
+
+    account.before_call = fail
+    assert account.run_command("status", "--wait", "600") == 0
+    clock.now = 50
+    with pytest.raises(EndpointConnectionError):
+        account.run_command("status", "--wait", "600")

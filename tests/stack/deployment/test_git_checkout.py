@@ -55,6 +55,9 @@ def edit_size_and_preview(desk: DocShell, old_line: str, new_line: str) -> None:
     file = desk.folder / "samconfig.toml"
     file.write_text(file.read_text(encoding="utf-8").replace(old_line, new_line), encoding="utf-8")
     preview_commands = read_commands_inline("docs/guides/resizing.md", "etcd-resize deploy")
+    assert f"from 3 to 5. To preview that, run {preview_commands[0]}\n" in desk.run_verbatim(
+        ["etcd-resize status 2>&1"]
+    )
     assert "joining: etcd-4, etcd-5\n" in desk.run_commands(preview_commands)
 
 
