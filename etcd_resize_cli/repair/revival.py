@@ -43,6 +43,21 @@ def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = (
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
     disturb a working cluster. Members that are still starting are awaited instead, except for those in ``given_up``.
     """
+    if not _restart_and_wait_for_quorum(operations, given_up):
+        return False
+
+    def find_start(_: float = 0.0) -> PendingStart | None:
+        return find_pending_start(operations.assess_cluster(), given_up=given_up)
+
+    def wait(seconds: float) -> bool:
+        return operations.wait_until(lambda: not find_start(), seconds, "waiting for the remaining members")
+
+    wait_while_starting(wait, find_start, operations.console)
+    return True
+
+
+def _restart_and_wait_for_quorum(operations: StackOperations, given_up: Collection[str]) -> bool:
+    """Restart the silent members unless starting ones bring the quorum back, and return whether there is one."""
     unusable = list_abandoned_addresses(operations)
     # A member that has read its data is silent until the others have, too, and a restart would make it begin again.
     assessment = operations.assess_cluster()

@@ -314,6 +314,7 @@ def _log_report(report: HealthCheck, stack: str, request_id: str) -> None:
     data = serialize_report(report)
     for key in ("text", "managed", "dns_names", "elected", "newer_version", "findings", "links", "evidence"):
         del data[key]
+    del data["snapshot_size"], data["recovery_running"]
     for member in data.pop("members"):
         del member["reachable"], member["follows"], member["revision"]
         log = logger.info if member["healthy"] else logger.warning

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import time
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 from unittest.mock import Mock
@@ -22,6 +23,7 @@ from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
+from tests.support.fakes.clock import FakeClock
 
 LOCK_KEY = "etcd/stacks/etcd/restarts.json"
 
@@ -113,6 +115,23 @@ def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(
     cluster.down, cluster.lacking_list = {"etcd-3"}, {"etcd-3"}
     cluster.restart("etcd-1", "etcd-3")
     assert cluster.calls == ["restart etcd-3", "send list", "restart etcd-1"]
+
+
+@pytest.mark.parametrize(("gib", "is_awaited"), [(8, True), (1, False)])
+def test_restarted_member_gets_more_than_five_minutes_only_with_much_data(
+    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch, gib: int, *, is_awaited: bool
+) -> None:
+    clock = FakeClock(now=0.0)
+
+    def build_report(*_: object) -> HealthReport:
+        cluster.down = {"etcd-3"} if cluster.calls and clock.now < 720 else set()
+        return replace(cluster.build_report(), snapshot_size=gib * 1024**3)
+
+    monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time", clock)
+    monkeypatch.setattr(procedure, "fetch_health_report", build_report)
+    with nullcontext() if is_awaited else pytest.raises(CommandError, match="not healthy yet"):
+        cluster.restart("etcd-3")
+    assert clock.now == (720 if is_awaited else 300)
 
 
 def test_no_list_is_sent_without_tls(cluster: FakeRestartableCluster) -> None:

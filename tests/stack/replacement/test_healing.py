@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
+import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Retryable
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
+from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.permissions import Call, Role, read_aws_calls
 
 pytestmark = pytest.mark.stack
@@ -130,6 +137,69 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
     unused = {grant.action for grant in health.allowed} - used - ACTIONS_USED_AFTER_DNS_FAILURE
     assert unused - ACTIONS_USED_BY_LAMBDA - ACTIONS_USED_AFTER_REPAIR == ACTIONS_USED_BY_CLOUDFORMATION
     assert_compromised_function_is_denied(health, first.instance)
+
+
+@contextmanager
+def hold_up_start(world: World, number: int) -> Iterator[int | None]:
+    """Restart a member, keep its etcd from opening the database until the block ends, and yield its process ID."""
+    (path,) = world.get_machine(number).folder.rglob("member/snap/db")
+    world.kill(number)
+    with path.open("rb") as database:
+        fcntl.flock(database, fcntl.LOCK_EX)
+        world.restart(number)
+        wait_until(
+            lambda: fetch_health_report(world)["evidence"][f"{world.stack}-{number}"]["activating_seconds"],
+            "the agent reports the start",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
+        yield world.get_machine(number).pid
+
+
+@pytest.mark.long
+def test_members_that_start_slowly_are_left_alone_by_healing_status_and_repair(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    begin, world = time.time(), new_world(playground, "loads")
+    world.resize(3, HealAfterMinutes="5")
+    desk = DocShell(world, tmp_path / "desk")
+    with world.connect() as gateway:  # With this much data, a start may take about four minutes.
+        view = gateway.observe_cluster()
+        for number in range(1100):
+            with suppress(Retryable):
+                gateway.measure_write_latency(view.voters[0], f"/large/{number}", "-" * 10**6)
+
+    def wait_for_start_to_last(number: int, seconds: int) -> None:
+        wait_until(
+            lambda: (
+                (fetch_health_report(world)["evidence"][f"loads-{number}"]["activating_seconds"] or 0)
+                > seconds
+            ),
+            f"etcd has been starting for {seconds} s",
+            timeout=seconds + 60,
+            interval=10,
+        )
+
+    with hold_up_start(world, 3) as third_pid:
+        wait_for_start_to_last(3, 140)
+        assert "loads-3 is still starting" in fetch_health_report(world)["healing"]
+        status = desk.run_commands(["etcd-resize status || echo exit status $?"])
+    assert "exit status 1" in status
+    assert "Next:" not in status
+    (advice,) = re.findall(r"loads-3 is still starting.* for example with (.+)", status)
+    desk.run_commands([advice])
+    assert world.get_machine(3).pid == third_pid
+
+    with (
+        ThreadPoolExecutor() as pool,
+        hold_up_start(world, 1) as first_pid,
+        hold_up_start(world, 2) as second_pid,
+    ):
+        repair = pool.submit(desk.run_commands, ["etcd-resize repair --yes"])
+        wait_for_start_to_last(2, 90)
+    assert "Still starting: loads-1, loads-2" in repair.result()
+    assert world.wait_for_healthy_voters(3).cluster_id == view.cluster_id
+    assert [machine.pid for machine in world.machines] == [first_pid, second_pid, third_pid]
+    assert "ec2:RebootInstances" not in {call.action for call in read_aws_calls(playground, begin)}
 
 
 def assert_compromised_function_is_denied(role: Role, instance: str) -> None:

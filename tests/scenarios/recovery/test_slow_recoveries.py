@@ -1,0 +1,191 @@
+"""Test restores, repairs and ``RestoreFrom`` whose steps take as long as they would with a large database."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
+from etcd_resize_cli.diagnosis.findings import choose_next_command
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import Recovery
+from tests.support.fakes import restore_source
+from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, Durations
+from tests.support.fakes.recovery_stacks import request_recovery
+from tests.support.fakes.recovery_steps import count_writes, create_slow_stack, get_host, get_instance, repair
+from tests.support.fakes.simulated_recovery import Database, SimulatedOperations, SimulatedStack
+
+each_profile = pytest.mark.parametrize(
+    ("profile", "size"),
+    [("8GiB", 3), *(pytest.param(name, 7, marks=pytest.mark.long) for name in SUPPORTED_PROFILES)],
+)
+
+
+@pytest.fixture(autouse=True)
+def _poll_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_resize.engine.control_loop.MAX_BACKOFF_SECONDS", 10.0)
+
+
+def restore(world: SimulatedStack) -> None:
+    recovery = Recovery(SimulatedOperations(world))
+    recovery.replace_lost_members(recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False))
+
+
+def advise(world: SimulatedStack) -> str:
+    return choose_next_command(diagnose_problems(SimulatedOperations(world).observe_cluster()))
+
+
+def count_steps(world: SimulatedStack, word: str) -> int:
+    return sum(line.startswith(f"{word} ") for line in world.etcd.history)
+
+
+def call_after(world: SimulatedStack, seconds: int, callback: Callable[[], object]) -> None:
+    """Call ``callback`` once, as soon as this much time has passed."""
+    due = [world.clock.now + seconds]
+
+    def call_if_due() -> None:
+        if due and world.clock.now >= due[0]:
+            due.clear()
+            callback()
+
+    world.clock.ticks.append(call_if_due)
+
+
+def create_from_snapshot(durations: Durations, size: int) -> str:
+    """Create a stack with ``RestoreFrom``, and return the reason of its failure, or an empty string."""
+    settings = durations.build_settings() | {"RestoreFrom": restore_source.SNAPSHOT_URI}
+    bucket = restore_source.BucketWithSnapshot()
+    bucket.set_snapshot_size(durations.database_bytes)
+    world = SimulatedStack(bucket=bucket, settings=settings, files=defaultdict(Database))
+    world.set_durations(durations)
+    world.enforce_lambda_limit()
+    return world.deploy(size).reason
+
+
+@each_profile
+def test_restore_stops_each_member_once(profile: str, size: int) -> None:
+    world = create_slow_stack(size, PROFILES[profile])
+    for host in world.hosts.values():
+        host.enable_staging()
+    restore(world)
+    assert (count_steps(world, "rest"), count_steps(world, "begin")) == (size, 1)
+    assert (len(world.etcd.running_voters), count_writes(world)) == (size, 1)
+
+
+@each_profile
+def test_repair_continues_from_the_only_survivor(profile: str, size: int) -> None:
+    world = create_slow_stack(size, PROFILES[profile])
+    for number in range(2, size + 1):
+        world.destroy(get_instance(world, number))
+    repair(world)
+    assert (count_steps(world, "begin"), count_writes(world)) == (1, 2)
+
+
+@each_profile
+def test_stack_is_created_from_a_snapshot(profile: str, size: int) -> None:
+    assert create_from_snapshot(PROFILES[profile], size) == ""
+
+
+def test_first_member_may_load_for_longer_than_timeout_seconds() -> None:
+    assert create_from_snapshot(PROFILES["8GiB-tight"], 1) == ""
+
+
+def test_creation_that_gives_up_names_the_memory_and_the_timeout() -> None:
+    reason = create_from_snapshot(replace(PROFILES["2GiB"], start=math.inf), 1)
+    assert re.search("memory.*InstanceType.*TimeoutSeconds", reason), reason
+
+
+def fail_restore_on_a_very_slow_first_member() -> tuple[SimulatedStack, str]:
+    world = create_slow_stack(3, replace(PROFILES["2GiB"].select_steps(), start=1000))
+    with pytest.raises(
+        CommandError, match=r"left running.* to keep waiting, run etcd-resize repair"
+    ) as failure:
+        restore(world)
+    return world, str(failure.value)
+
+
+def test_repair_keeps_waiting_for_a_first_member_that_has_outlasted_its_allowance() -> None:
+    world, _ = fail_restore_on_a_very_slow_first_member()
+    repair(world)
+    assert (count_steps(world, "rest"), count_steps(world, "begin"), count_writes(world)) == (3, 1, 1)
+
+
+def test_user_can_stop_a_slow_first_member_to_try_another() -> None:
+    world, message = fail_restore_on_a_very_slow_first_member()
+    world.set_power(re.search(r"stop the instance (i-\w+)", message)[1], is_powered=False)
+    world.set_durations(replace(world.durations, start=50))
+    restore(world)
+    assert (len(world.etcd.running_voters), count_writes(world)) == (3, 1)
+
+
+def test_first_member_that_hangs_on_little_data_gives_way_to_another() -> None:
+    world = create_slow_stack(3, replace(PROFILES["tiny"], start=math.inf))
+    call_after(world, 100, lambda: world.set_durations(PROFILES["tiny"]))
+    restore(world)
+    assert (count_steps(world, "begin"), count_writes(world)) == (2, 1)
+
+
+def test_failed_restore_waits_until_the_old_cluster_serves_again() -> None:
+    world = create_slow_stack(3, PROFILES["2GiB-tight"].select_steps("start"))
+    for number in (1, 2, 3):
+        get_host(world, number).machine.unsendable = True
+    with pytest.raises(CommandError, match="the cluster is unchanged"):
+        restore(world)
+    assert count_writes(world) == 2
+
+
+@pytest.mark.parametrize("step", ["stop", "upload", "hash", "unpack", "start", "catch_up"])
+def test_running_restore_is_not_taken_over_in_any_slow_step(step: str) -> None:
+    world, seen = create_slow_stack(3, PROFILES["8GiB"].select_steps(step)), []
+
+    def try_to_repair() -> None:
+        with pytest.raises(CommandError, match="another etcd-resize repair or restore is running"):
+            repair(world)
+        seen.append(advise(world))
+
+    call_after(world, HEARTBEAT_TIMEOUT_SECONDS + 20, try_to_repair)
+    restore(world)
+    assert (seen, count_writes(world)) == ([""], 1)
+
+
+@pytest.mark.parametrize(("step", "begins", "writes"), [("upload", 0, 2), ("unpack", 1, 1)])
+def test_restore_whose_function_has_died_is_taken_over_after_a_minute(
+    step: str, begins: int, writes: int
+) -> None:
+    world = create_slow_stack(3, PROFILES["8GiB"].select_steps(step))
+
+    def kill_function() -> None:
+        raise KeyboardInterrupt
+
+    call_after(world, 100, kill_function)
+    with pytest.raises(KeyboardInterrupt):
+        restore(world)
+    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+    assert advise(world) == "etcd-resize repair"
+    repair(world)
+    assert (count_steps(world, "begin"), count_writes(world)) == (begins, writes)
+
+
+def test_restore_gives_way_to_a_recovery_that_began_during_its_preparation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_slow_stack(3, PROFILES["tiny"])
+    describe = world.bucket.describe_snapshot
+
+    def begin_other_recovery(uri: str) -> RestoreSnapshot:
+        prefix, (state, version) = next(iter(world.bucket.states.items()))
+        other = replace(state.recovery, unfinished=True, run_id="other", last_heartbeat=world.clock.now)
+        world.bucket.states[prefix] = replace(state, recovery=other), version
+        return describe(uri)
+
+    monkeypatch.setattr(world.bucket, "describe_snapshot", begin_other_recovery)
+    reply = request_recovery(world, snapshot=world.bucket.snapshots[0])
+    assert "another etcd-resize repair or restore is running" in reply["Refused"]
+    assert world.etcd.history == []

@@ -1,0 +1,92 @@
+"""Test the rule that says whether a member may still be starting."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.model.instance_status import READY, SIGNED_PROTOCOL, InstanceStatus
+from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
+from etcd_resize.planning.health import startup
+from etcd_resize.planning.health.assessment import Assessment, assess_cluster
+from etcd_resize.planning.health.causes import find_causes
+from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
+
+GIB = 1024**3
+LOADING = InstanceStatus(
+    READY, joined=True, protocol=SIGNED_PROTOCOL, unit_state="activating", etcd_uptime_seconds=100, restarts=0
+)
+FAULTY = {
+    "exits since the join": replace(LOADING, exit_count=3),
+    "restarts by systemd": replace(LOADING, restarts=3),
+    "fatal error": replace(LOADING, fatal_error="panic: invalid page type"),
+    "out of memory": replace(LOADING, memory_kills=1),
+    "full disk": replace(LOADING, disk_free_bytes=0),
+    "read-only disk": replace(LOADING, disk_read_only=True),
+    "stopped": replace(LOADING, stopped=True),
+    "inactive": replace(LOADING, unit_state="inactive", etcd_uptime_seconds=None),
+}
+WITHOUT_EVIDENCE = {
+    "silent agent": InstanceStatus(),
+    "old agent": InstanceStatus(READY, joined=True),
+    "container": replace(LOADING, unit_state="active"),
+}
+
+
+def assess(*statuses: InstanceStatus) -> Assessment:
+    """Assess a cluster of 1 GiB in which no etcd answers. Each member's address is its name."""
+    members = [MemberEvidence(f"etcd-{number}", status=status) for number, status in enumerate(statuses, 1)]
+    return assess_cluster(
+        HealthReport(
+            managed=tuple(StoredMember(member.name, member.name, "", GIB) for member in members),
+            evidence={member.name: collect_figures(member) for member in members},
+            causes=tuple(find_causes(members, None)),
+        )
+    )
+
+
+@pytest.mark.parametrize(("size", "seconds"), [(10**6, 0), (2 * GIB, 480), (8 * GIB, 1800)])
+def test_allowance_grows_with_the_data_up_to_a_limit(size: int, seconds: int) -> None:
+    assert startup.compute_start_allowance(size) == seconds
+
+
+def test_size_comes_from_the_members_or_else_from_a_snapshot_or_else_from_the_quota() -> None:
+    report = HealthReport(managed=(StoredMember("etcd-1", "", "", 300),))
+    assert startup.estimate_data_bytes(report) == 300
+    report = replace(report, snapshot_size=200, members=(ReportedMember(),))
+    assert startup.estimate_data_bytes(report) == 200
+    assert startup.estimate_data_bytes(replace(report, members=(ReportedMember(db_size=100),))) == 100
+
+
+@pytest.mark.parametrize("status", [LOADING, replace(LOADING, exit_count=1, restarts=40)])
+def test_activating_member_is_starting_until_its_allowance_ends(status: InstanceStatus) -> None:
+    assert startup.find_pending_start(assess(status)).seconds_left == 140
+    assert startup.is_first_member_at_work(status)
+    assert not startup.find_pending_start(assess(replace(status, etcd_uptime_seconds=240)))
+
+
+@pytest.mark.parametrize("fault", FAULTY)
+def test_member_with_a_known_fault_is_not_starting_even_after_our_own_restart(fault: str) -> None:
+    assert not startup.find_pending_start(assess(FAULTY[fault]), {"etcd-1": 10})
+    assert not startup.is_first_member_at_work(FAULTY[fault])
+
+
+@pytest.mark.parametrize("case", WITHOUT_EVIDENCE)
+def test_member_without_evidence_is_awaited_only_after_our_own_restart(case: str) -> None:
+    assessment = assess(WITHOUT_EVIDENCE[case])
+    assert not startup.find_pending_start(assessment)
+    pending = startup.find_pending_start(assessment, {"etcd-1": 10})
+    assert pending.seconds_left == 230
+    assert "is still starting" not in pending.problem.text
+
+
+def test_starting_minority_is_not_awaited() -> None:
+    assessment = assess(LOADING, FAULTY["restarts by systemd"], InstanceStatus())
+    assert startup.is_starting(assessment, assessment.members[0])
+    assert not startup.find_pending_start(assessment)
+
+
+def test_member_that_has_long_waited_for_a_quorum_counts_towards_the_majority() -> None:
+    assessment = assess(LOADING, replace(LOADING, etcd_uptime_seconds=9000), InstanceStatus())
+    assert [member.name for member in startup.find_pending_start(assessment).members] == ["etcd-1"]
