@@ -20,5 +20,9 @@ class UpdateError(CommandError):
     """A change of a stack that has failed, or that its state rules out. The advice of ``status`` follows it."""
 
 
+class FunctionTimeoutError(CommandError):
+    """Lambda has ended a function at its time limit."""
+
+
 class FunctionOutageError(CommandError):
     """The failure of a Lambda function that could not reach AWS or the proxy function."""

@@ -24,7 +24,7 @@ from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.errors import CommandError, FunctionOutageError
+from etcd_resize_cli.errors import CommandError, FunctionOutageError, FunctionTimeoutError
 
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
 """The pauses before the retries of an invocation that only reads."""
@@ -59,7 +59,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
             raise (FunctionOutageError if is_outage else CommandError)(text, error.kind, error.command)
         if payload.get("errorType") == "Unbuilt":
             raise CommandError(f"{function} failed: {text}", "unbuilt")
-        raise CommandError(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
+        error_type = FunctionTimeoutError if payload.get("errorType") == "Sandbox.Timedout" else CommandError
+        raise error_type(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
     return dict(payload)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from uuid import uuid4
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.instance_status import READY, UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.recovery_preview import (
@@ -29,6 +29,7 @@ from etcd_resize.model.report import (
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )
+from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.fencing import (
     check_recovery_can_leave_running,
     compute_min_voter_count,
@@ -45,7 +46,7 @@ from etcd_resize.planning.recovery.sources import (
 )
 from etcd_resize_cli.cloud.invocations import fetch_report_or_empty
 from etcd_resize_cli.diagnosis import v2_keys
-from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.errors import CommandError, FunctionTimeoutError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -60,6 +61,9 @@ NO_DATA_MESSAGE = (
 UNFINISHED_RECOVERY_NOTE = (
     "The recovery may not have finished, so etcd may be stopped, and no lost member has been replaced."
     " For the next step, run etcd-resize status"
+)
+STOPPED_AFTER_TIMEOUT_NOTE = (
+    f"etcd may be stopped. In a minute, run this again, or bring the cluster back with {REPAIR_COMMAND}"
 )
 
 
@@ -359,8 +363,12 @@ class Recovery:
             else [UNFINISHED_RECOVERY_NOTE, *client_advice.defer_client_steps(self._remaining_client_steps)]
         )
         while True:
-            with report_if_interrupted(*notes):
-                response = self._operations.send_recovery_request(request)
+            try:
+                with report_if_interrupted(*notes):
+                    response = self._operations.send_recovery_request(request)
+            except FunctionTimeoutError as error:
+                state = "Nothing has changed" if request.dry_run else STOPPED_AFTER_TIMEOUT_NOTE
+                raise CommandError(f"{error}. {state}. If it times out again, {TIME_LIMIT_REMEDY}") from error
             if "FailedSource" in response:
                 raise _SourceFailedError(response["Refused"], response["FailedSource"])
             if "Refused" in response:

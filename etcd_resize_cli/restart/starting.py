@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from rich.console import Console
 
 from etcd_resize.planning.health.assessment import join_names
 from etcd_resize.planning.health.startup import MAX_START_SECONDS, START_GRACE_SECONDS, PendingStart
+from etcd_resize_cli.cloud.outages import read_through_outage
 
 
 def wait_while_starting(
@@ -19,7 +21,9 @@ def wait_while_starting(
     goes on once more after the last sign of a start, because an agent can miss a poll.
     """
     waited, was_starting = 0.0, False
-    while waited <= MAX_START_SECONDS and ((pending := find_start(waited)) or was_starting):
+    while waited <= MAX_START_SECONDS and (
+        (pending := read_through_outage(partial(find_start, waited))) or was_starting
+    ):
         if pending:
             console.print(
                 f"Still starting: {join_names(pending.members)}. Waiting for up to {pending.seconds_left} s more."

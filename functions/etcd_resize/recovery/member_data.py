@@ -31,6 +31,7 @@ from etcd_resize.model.records import State
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.model.stack_description import build_cluster_token
 from etcd_resize.planning.recovery import patroni
+from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.sources import (
     find_current_members,
@@ -206,6 +207,7 @@ class MemberDataClient:
                 f"{member_name} has not uploaded its data yet",
                 SNAPSHOT_TIMEOUT_SECONDS,
                 poll_quickly=True,
+                remedy=TIME_LIMIT_REMEDY,
             )
             return Plan(goal, () if upload.name == name else (wait,))
 

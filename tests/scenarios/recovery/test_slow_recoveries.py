@@ -16,6 +16,7 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes import restore_source
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
@@ -130,6 +131,32 @@ def test_first_member_that_hangs_on_little_data_gives_way_to_another() -> None:
     call_after(world, 100, lambda: world.set_durations(PROFILES["tiny"]))
     restore(world)
     assert (count_steps(world, "begin"), count_writes(world)) == (2, 1)
+
+
+@pytest.mark.parametrize(("command", "writes"), [(restore, 1), (repair, 2)])
+def test_restore_that_lambda_ends_names_two_ways_out(
+    command: Callable[[SimulatedStack], object], writes: int
+) -> None:
+    world = create_slow_stack(3, replace(PROFILES["8GiB"].select_steps("stop", "upload"), hash=540))
+    with pytest.raises(
+        CommandError, match=r"In a minute, run this again, or .* etcd-resize repair.* new stack"
+    ):
+        restore(world)
+    world.clock.sleep(60)
+    command(world)
+    assert count_writes(world) == writes
+
+
+def test_repair_whose_upload_takes_too_long_succeeds_with_the_advised_option() -> None:
+    world = create_slow_stack(3, replace(PROFILES["8GiB"].select_steps(), upload=700))
+    for number in (2, 3):
+        world.destroy(get_instance(world, number))
+    operations = SimulatedOperations(world, answer=lambda _: False)
+    with pytest.raises(CommandError, match="nothing was changed"):
+        RepairWorkflow(operations).run()
+    assert "add --leases keep to a repair" in operations.output.getvalue()
+    assert RepairWorkflow(SimulatedOperations(world), leases="keep").run().is_complete
+    assert count_writes(world) == 2
 
 
 def test_failed_restore_waits_until_the_old_cluster_serves_again() -> None:

@@ -36,8 +36,9 @@ class FakeClock:
                 due_at = self.now + interval_seconds
                 task()
 
-        # One sleep can span many intervals, and whoever looks at its end must see the task's effect.
-        self.ticks.insert(0, run_if_due)
+        # One sleep can span many intervals, and whoever looks at its end must see the task's effect. Only the
+        # stack's own callback comes earlier, because it may end the invocation.
+        self.ticks.insert(1, run_if_due)
         try:
             yield
         finally:

@@ -19,6 +19,8 @@ UNPACK_SECONDS_PER_GB = 30.0
 """How long it takes to download the snapshot, and to build a data directory from it."""
 NEW_INSTANCES_SECONDS = 240.0
 """How long a stack update takes until the first new instance can download the snapshot."""
+TIME_LIMIT_REMEDY = "add --leases keep to a repair, or --stack and the name of a new stack to a restore"
+"""The ways of a recovery that need no upload of a member's data, which must fit into one invocation."""
 _BYTES_PER_GB = 10**9
 
 
