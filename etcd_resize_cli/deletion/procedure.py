@@ -331,7 +331,11 @@ def _describe_unfinished_cleanup(options: str, *, force: bool) -> str:
 
 def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecast, *, force: bool) -> str:
     """Return the lines that say what the deletion will do, for the user to confirm."""
-    if force:
+    is_forced_retry = force and stack.status == StackStatus.DELETE_FAILED
+    remaining = leftovers.list_leftovers_of_deleted_cluster(account, stack) if is_forced_retry else []
+    if remaining:
+        bucket_description = "stays. An earlier attempt has already deleted the members and their instances."
+    elif force:
         bucket_description = (
             "is not deleted, but may get no last snapshot. All writes that no snapshot has can be lost."
         )
@@ -348,10 +352,7 @@ def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecas
         else f"This deletes what is left of {stack.name}, whose first deploy failed."
     ]
     lines += losses.describe_losses(account, stack, forecast, force=force)
-    if force and stack.status == StackStatus.DELETE_FAILED:
-        lines += leftovers.describe_what_would_stay(
-            leftovers.list_leftovers_of_deleted_cluster(account, stack)
-        )
+    lines += leftovers.describe_what_would_stay(remaining)
     if stack.was_created and stack.parameters.has_tls and not forecast.departure:
         lines.append(saved_data.NEW_AUTHORITY_WARNING)
     if stack.parameters.route_tables:

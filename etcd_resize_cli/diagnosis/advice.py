@@ -36,7 +36,7 @@ def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> 
     )
     if advice.is_denial and not has_remedy:
         plain_remedy += "".join(f" {hint.advice}." for hint in select_hints(line, (WITHOUT_DNS, WITHOUT_TLS)))
-    return Problem("stack", message, plain_remedy, advice.command)
+    return Problem("denied" if advice.is_denial else "stack", message, plain_remedy, advice.command)
 
 
 def _contains_pattern(line: str, pattern: str) -> bool:

@@ -19,6 +19,7 @@ from etcd_resize.model.report import (
     HEALTHY,
     HealthReport,
 )
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.dns import RecordChanges
 from etcd_resize.planning.health.assessment import (
     assess_cluster,
@@ -34,6 +35,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members, outdated_role
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.checks import ownership
+from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
@@ -75,8 +77,15 @@ def observe_stack(
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(fetch_failures)
         situation, last_failures = observe(failures_future.result), failures_future.result()
-    commands = (look_up_remedy(failure.message).command for failure in last_failures)
-    return replace(situation, prerequisite_command=next(filter(None, commands), "")), last_failures
+    causes = [look_up_remedy(failure.message) for failure in last_failures]
+    is_partly_deleted = stack.status == StackStatus.DELETE_FAILED
+    situation = replace(
+        situation,
+        prerequisite_command=next((cause.command for cause in causes if cause.command), ""),
+        was_denied=any(cause.kind == "denied" for cause in causes),
+        is_cluster_deleted=is_partly_deleted and bool(list_leftovers_of_deleted_cluster(account, stack)),
+    )
+    return situation, last_failures
 
 
 def observe_cluster(

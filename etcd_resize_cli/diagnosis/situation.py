@@ -74,6 +74,10 @@ class Situation:
     """Whether the last deployment has used CloudFormation's express mode."""
     failed_resources: Sequence[str] = ()
     """The logical IDs of the stack's custom resources whose last update or rollback has failed."""
+    is_cluster_deleted: bool = False
+    """Whether a failed deletion is known to have deleted the resource ``Cluster`` and all instances."""
+    was_denied: bool = False
+    """Whether AWS has denied a call in the stack's last operation."""
     is_disowned: bool = False
     """Whether the stack has ``ExistingEndpoints``, although the cluster has no members but the stack's own."""
     own_snapshot: str = ""

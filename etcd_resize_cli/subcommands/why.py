@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud.stacks import describe_missing_stack, find_stack
 from etcd_resize_cli.cloud.ways_out import describe_disabled_rollback
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
+from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
@@ -29,7 +30,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
     # The reasons of earlier releases advise commands that need the functions.
-    if stack.status.way_out == WayOut.FINISH_DELETION:
+    if stack.status.way_out == WayOut.FINISH_DELETION and not list_leftovers_of_deleted_cluster(
+        account, stack
+    ):
         report += f"\nNow {FINDINGS_BY_WAY_OUT[stack.status.way_out]}"
     elif stack.status.way_out == WayOut.ROLL_BACK:
         report += f"\nNote that {describe_disabled_rollback(stack.root_name, is_express=stack.is_express)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from etcd_resize.errors import FAILED_DELETION_REMEDY
+from etcd_resize.errors import FAILED_DELETION_PAGE, FAILED_DELETION_REMEDY
 from etcd_resize.model.stack_status import WayOut
 from etcd_resize_cli.cloud.ways_out import FAILED_IMPORT, describe_disabled_rollback
 from etcd_resize_cli.diagnosis.actions import REPAIR, AwsCommand, Subcommand, build_protection_action
@@ -59,11 +59,27 @@ def check_stack_status(situation: Situation) -> Iterator[Finding]:
         yield replace(Finding.from_problem(problem, Severity.WARNING), actions=actions)
     elif status.way_out in FINDINGS_BY_WAY_OUT:
         finding = FINDINGS_BY_WAY_OUT[status.way_out]
+        if situation.is_cluster_deleted:
+            finding = _describe_blocked_deletion(situation)
         if situation.has_termination_protection and (
             status.must_be_deleted or status.is_creation_rolled_back
         ):
             finding = _lift_termination_protection(finding, situation)
         yield finding
+
+
+def _describe_blocked_deletion(situation: Situation) -> Finding:
+    """Return the finding for a stack that has only resources without data left.
+
+    A denial does not end by itself, so the forced deletion is then the next step. It first tries a normal one.
+    """
+    return Finding(
+        "stack",
+        "the stack has no member or instance left, but some of its other resources could not be deleted",
+        "remove the cause, and repeat the deletion. If you cannot, etcd-resize delete --without-snapshot lists these"
+        f" resources, and leaves them in the account. See {FAILED_DELETION_PAGE}",
+        (Subcommand(("delete", "--without-snapshot")) if situation.was_denied else _DELETE,),
+    )
 
 
 def _lift_termination_protection(finding: Finding, situation: Situation) -> Finding:

@@ -58,6 +58,8 @@ class FakeAccount:
         self.names, self.region = names, region
         self.calls: list[tuple[float, float]] = []
         self.before_call: Callable[[str, dict[str, Any]], object] = lambda *_: None
+        self.responses: dict[str, Any] = {}
+        """The responses that replace the default ones, by operation."""
 
     def client(self, _: str) -> FakeAccount:
         return self
@@ -78,6 +80,8 @@ class FakeAccount:
         self.calls.append((started_at, time.monotonic()))
         if self.region == "forbidden":
             raise ACCESS_DENIED
+        if operation in self.responses:
+            return self.responses[operation]
         stack = {
             "StackStatus": "CREATE_COMPLETE",
             "Parameters": [{"ParameterKey": "ClusterSize", "ParameterValue": "1"}],

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.errors import Problem
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.stack_status import STATUS_RULES, StackStatus
@@ -17,7 +18,7 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.account import FakeAccount
+from tests.support.fakes.account import INSTANCE, NOW, FakeAccount
 
 ROLLBACK = "aws cloudformation rollback-stack --stack-name"
 UNPROTECT = (
@@ -108,3 +109,47 @@ def test_deploy_names_the_command_that_lets_it_delete_a_protected_stack() -> Non
 def test_each_refusal_names_a_way_out(status: StackStatus) -> None:
     with pytest.raises(CommandError, match=r"etcd-resize \w|aws cloudformation|AWS Support"):
         require_updatable(Stack("etcd", "arn:stack", status, {}, {}))
+
+
+@pytest.mark.parametrize(
+    ("reason", "has_instance", "command"),
+    [
+        ("explicit deny in a service control policy", False, "delete --without-snapshot"),
+        ("explicit deny in a service control policy", True, "delete"),
+        ("Internal failure", False, "delete"),
+    ],
+)
+def test_forced_deletion_is_the_next_step_only_after_a_denial_and_without_instances(
+    reason: str, command: str, capsys: pytest.CaptureFixture[str], *, has_instance: bool
+) -> None:
+    account = FakeAccount("etcd")
+    (stack,) = account.describe_stacks()["Stacks"]
+    key = {
+        "LogicalResourceId": "CertificatesKey",
+        "PhysicalResourceId": "key-1",
+        "ResourceType": "AWS::KMS::Key",
+        "ResourceStatus": "DELETE_FAILED",
+        "ResourceStatusReason": reason,
+    }
+    start = {
+        "LogicalResourceId": "etcd",
+        "PhysicalResourceId": stack["StackId"],
+        "ResourceType": "AWS::CloudFormation::Stack",
+        "ResourceStatus": "DELETE_IN_PROGRESS",
+        "ResourceStatusReason": "User Initiated",
+    }
+    instance = INSTANCE | {"Tags": format_tags({STACK_ID_TAG: "arn:stack/etcd-Member1-ABCDEF/1"})}
+    account.responses = {
+        "describe_stacks": {"Stacks": [stack | {"StackStatus": "DELETE_FAILED"}]},
+        "describe_events": {},
+        "describe_key": {"KeyMetadata": {"KeyState": "Enabled"}},
+        "describe_stack_events": {
+            "StackEvents": [stack | event | {"Timestamp": NOW} for event in (key, start)]
+        },
+        "describe_instances": {"Reservations": [{"Instances": [instance] if has_instance else []}]},
+        "list_stack_resources": {"StackResourceSummaries": [key]},
+    }
+    assert account.run_command("status") == 1
+    output = capsys.readouterr().out
+    assert f"Next: etcd-resize {command}\n" in output
+    assert ("instances may still have the data" in output) == has_instance
