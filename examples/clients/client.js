@@ -3,7 +3,30 @@
 
 const { readFileSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
-const { Etcd3 } = require("etcd3");
+const { Etcd3, isRecoverableError } = require("etcd3");
+
+// Skip a member for five seconds after three consecutive failures. The package's own circuit breaker does that, too,
+// but it can deadlock if the member returns and rejects the login token.
+function createCircuitBreaker() {
+  let failures = 0;
+  let skipUntil = 0;
+  let lastError;
+  return {
+    async execute(call) {
+      if (failures >= 3 && Date.now() < skipUntil) throw lastError;
+      try {
+        const result = await call();
+        failures = 0;
+        return result;
+      } catch (error) {
+        failures = isRecoverableError(error) ? failures + 1 : 0;
+        skipUntil = Date.now() + 5000;
+        lastError = error;
+        throw error;
+      }
+    },
+  };
+}
 
 const client = new Etcd3({
   hosts: ["https://etcd-1.etcd.internal:2379", "https://etcd-2.etcd.internal:2379", "https://etcd-3.etcd.internal:2379"],
@@ -13,6 +36,7 @@ const client = new Etcd3({
     privateKey: readFileSync("/etc/etcd-client/client-key.pem"),
   },
   auth: process.env.ETCD_USER && { username: process.env.ETCD_USER, password: process.env.ETCD_PASSWORD },
+  faultHandling: { host: createCircuitBreaker },
   // Watches and leases use streams, which must not time out.
   defaultCallOptions: ({ isStream }) => (isStream ? {} : { deadline: Date.now() + 2000 }),
 });

@@ -111,13 +111,16 @@ class Writer {
 }
 """
 NODE_WRITER_SOURCE = """
-(async () => {
+const counts = Array(Number(process.argv[2])).fill(0);
+counts.map(loadExample).forEach(async (put, index) => {
   for (;;) {
     await put("/app/node", "value");
-    console.log("written");
+    if (++counts[index] === Math.min(...counts)) {
+      console.log("written");
+    }
     await require("node:timers/promises").setTimeout(50);
   }
-})();
+});
 """
 CORPORATE_CA_ENVIRONMENT = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnull}
 """Variables that are common on corporate computers. Python's requests prefers them to the CA that it is given."""
@@ -157,15 +160,20 @@ def build_java_client(folder: Path, text: str) -> list[str]:
     return ["java", "-cp", class_path, "Writer"]
 
 
-def build_node_client(folder: Path, text: str) -> list[str]:
-    """Save the example's JavaScript with a main program, and return its command. Skip the test without etcd3."""
+def build_node_client(folder: Path, text: str, client_count: int = 1) -> list[str]:
+    """Save the example's JavaScript with a main program, and return its command. Skip the test without etcd3.
+
+    The program runs ``client_count`` independent clients, and reports the writes of the slowest one.
+    """
     try:
         modules = tools.find_node_modules()
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
     source = folder / "writer.js"
-    source.write_text(text + NODE_WRITER_SOURCE, encoding="utf-8")
-    return ["env", f"NODE_PATH={modules}", "node", str(source)]
+    source.write_text(
+        f"function loadExample() {{\n{text}\nreturn put;\n}}{NODE_WRITER_SOURCE}", encoding="utf-8"
+    )
+    return ["env", f"NODE_PATH={modules}", "node", str(source), str(client_count)]
 
 
 class ClientProgram:
@@ -195,10 +203,12 @@ class ClientProgram:
         self.tear_down()
         self.start(**environment)
 
-    def assert_still_writing(self) -> None:
-        """Assert that no write has failed so far, and that the process is still writing."""
-        before = self._count_writes()
-        wait_until(lambda: self._count_writes() > before or not self._is_running, f"a write, see {self._log}")
+    def assert_still_writing(self, count: int = 1) -> None:
+        """Assert that no write has failed so far, and that the process makes ``count`` further writes."""
+        expected = self._count_writes() + count
+        wait_until(
+            lambda: self._count_writes() >= expected or not self._is_running, f"a write, see {self._log}"
+        )
         assert self._is_running, self._log.read_text(encoding="utf-8")[-2000:]
 
     def send_signal(self, number: int) -> None:
