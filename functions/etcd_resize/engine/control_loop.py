@@ -2,7 +2,7 @@
 
 ``ControlLoop`` is the only control loop of the package. It knows nothing about resources or rules. It only tracks
 how long it has waited, and fails with the last reason for waiting when a timeout expires. It also fails rather than
-restart or pause the same member again and again.
+restart or pause the same member again and again, or after its deadline.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.errors import GaveUp, OutOfTime, Problem, Refused, Retryable
+from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     PLAN_LOG_PREFIX,
@@ -24,6 +25,7 @@ from etcd_resize.model.plan import (
     DisarmAlarm,
     Drain,
     JoinCommand,
+    MoveLeader,
     Plan,
     Promote,
     ProtectInstance,
@@ -44,9 +46,9 @@ from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 
 POLL_INTERVAL_SECONDS = 0.1
 """The pause between two observations."""
-BACKOFF_FRACTION = 0.03
-"""In a wait that is usually short, the pause is this fraction of the time waited so far. The pause grows because
-the members are already busy while one of them receives a large database."""
+BACKOFF_FRACTION, QUICK_BACKOFF_FRACTION = 0.1, 0.03
+"""In a wait, the pause grows to this fraction of the time waited so far, because each poll takes processor time from
+instances that are booting or receiving a large database. The smaller fraction is for a wait that is usually short."""
 MAX_BACKOFF_SECONDS = 1.0
 WAIT_LOG_INTERVAL_SECONDS = 10.0
 """How often a wait is logged, so that a user who watches the log sees that the function is alive."""
@@ -58,13 +60,16 @@ MAX_MAINTENANCE_REJECTIONS = 3
 """How often such a step may be rejected in an operation that is cheap to run again, unlike a stack update."""
 DISRUPTION_RETRY_SECONDS = 5.0
 """The pause before such a step is attempted again after an error. It is long enough for an election."""
+UNDO_TRANSFER_INTERVAL_SECONDS = 60.0
+"""How often a rollback attempts to move the leadership after ``MAX_DISRUPTIONS``. It does not give up, because the
+members that it must remove would then stay in the cluster."""
 
 logger = logging.getLogger(__name__)
 
 ObservationT = TypeVar("ObservationT")
 StepHandler: TypeAlias = Callable[[Any], None]
-DisruptiveStep: TypeAlias = RestartMember | Drain | Defragment
-"""The steps that restart or pause a running member which stays in the cluster."""
+DisruptiveStep: TypeAlias = RestartMember | Drain | Defragment | MoveLeader
+"""The steps that restart or pause a running member. A leader accepts no write while it transfers the leadership."""
 
 
 @dataclass
@@ -75,6 +80,7 @@ class _Attempts:
     """How many of them have restarted or paused the member, or may have."""
     rejections: int = 0
     last_problem: Problem | None = None
+    last_began_at: float = 0.0
 
 
 @dataclass
@@ -85,10 +91,12 @@ class ControlLoop:
     """The function that applies a step, by the type of the step."""
     clock: Clock
     deadline: float
-    """The deadline in monotonic seconds. It limits waiting, but does not interrupt a step that has begun."""
+    """The deadline in monotonic seconds. It limits waits and disruptions, but interrupts no step that has begun."""
     progress: Progress = field(default_factory=Progress)
     max_rejections: float = float("inf")
     """How often a disruptive step may be rejected without effect. By default, it is retried until the deadline."""
+    is_undoing: bool = False
+    """Whether the loop belongs to a rollback or a deletion, which may remove members even after the deadline."""
     explain_start: Callable[[], Wait | None] | None = None
     """Returns a wait for the members that are still starting, if there are any. Without it, no wait is extended."""
     _start_checked_at: float = float("-inf")
@@ -129,6 +137,7 @@ class ControlLoop:
             if not current_plan.steps:
                 return observed
             step = current_plan.steps[0]
+            self._check_deadline_allows(step)
             if isinstance(step, DisruptiveStep):
                 self._apply_disruptive_step(step, current_plan.symptom)
                 continue
@@ -147,17 +156,38 @@ class ControlLoop:
         for step in steps:
             self._apply_step(step)
 
+    def _check_deadline_allows(self, step: Step) -> None:
+        """Raise OutOfTime if the deadline has passed, unless the step disrupts no voter, or undoes a change."""
+        match step:
+            case RemoveMember(member):
+                may_begin = self.is_undoing or member.is_learner
+            case MoveLeader():
+                may_begin = self.is_undoing and not self._get_attempts(step).disruptions
+            case StopEtcd():  # A recovery also stops an etcd that has failed to start, in order to undo that start.
+                may_begin = not step.is_serving
+            case _:
+                may_begin = not isinstance(step, DisruptiveStep)
+        if not may_begin and self.clock.monotonic() >= self.deadline:
+            raise OutOfTime(f"no time was left to {step}", CHECK_STATUS_REMEDY)
+
+    def _get_attempts(self, step: DisruptiveStep) -> _Attempts:
+        return self._attempts[type(step), _get_disrupted_member(step).id]
+
     def _apply_disruptive_step(self, step: DisruptiveStep, symptom: str) -> None:
         """Restart or pause a member, or raise GaveUp if the same step has repeatedly failed to end ``symptom``."""
-        attempts = self._attempts[type(step), step.member.id]
+        attempts = self._get_attempts(step)
         if attempts.disruptions >= MAX_DISRUPTIONS or attempts.rejections >= self.max_rejections:
-            problem = attempts.last_problem or Problem("unknown", f"it did not help to {step}")
-            raise GaveUp(
-                f"{symptom.format(member=step.member.label)}: {problem.text}"
-                f" (attempted {attempts.disruptions + attempts.rejections} times)",
-                problem.remedy
-                or f"look for the cause with etcd-resize logs {format_command(step.member.name)}",
-            )
+            problem = _describe_failed_attempts(step, attempts, symptom)
+            if not (self.is_undoing and isinstance(step, MoveLeader)):
+                raise GaveUp.from_problem(problem)
+            if self.clock.monotonic() < attempts.last_began_at + UNDO_TRANSFER_INTERVAL_SECONDS:
+                self._sleep_or_raise_on_timeout(
+                    Wait("transfer", problem.text, remedy=problem.remedy, restarts_stabilization=False)
+                )
+                return
+        attempts.last_began_at = self.clock.monotonic()
+        if isinstance(step, MoveLeader):
+            self.progress = replace(self.progress, transfers=(*self.progress.transfers, step))
         try:
             self._apply_step(step)
         except Retryable as error:
@@ -221,12 +251,7 @@ class ControlLoop:
         if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
             self._wait_logged_at = now
             logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)
-        seconds = POLL_INTERVAL_SECONDS
-        if wait.poll_quickly:
-            seconds = min(
-                max(POLL_INTERVAL_SECONDS / 5, BACKOFF_FRACTION * (now - self._waiting_since)),
-                MAX_BACKOFF_SECONDS,
-            )
+        seconds = _compute_poll_interval(wait, now - self._waiting_since)
         self._sleep_within_deadline(wait.reason, seconds, wait.remedy)
 
     def _extend_wait_if_starting(self, wait: Wait, now: float) -> Wait:
@@ -257,6 +282,32 @@ class ControlLoop:
         if str(plan) != self._last_logged_plan:
             self._last_logged_plan = str(plan)
             logger.info("%s%s", PLAN_LOG_PREFIX, plan)
+
+
+def _compute_poll_interval(wait: Wait, seconds_waited: float) -> float:
+    """Return the pause before the next observation, which grows with the time waited."""
+    shortest, fraction = POLL_INTERVAL_SECONDS, BACKOFF_FRACTION
+    if wait.poll_quickly:
+        shortest, fraction = POLL_INTERVAL_SECONDS / 5, QUICK_BACKOFF_FRACTION
+    return max(shortest, min(fraction * seconds_waited, MAX_BACKOFF_SECONDS))
+
+
+def _get_disrupted_member(step: DisruptiveStep) -> Member:
+    return step.leader if isinstance(step, MoveLeader) else step.member
+
+
+def _describe_failed_attempts(step: DisruptiveStep, attempts: _Attempts, symptom: str) -> Problem:
+    """Describe what the attempts of a step have not changed, and the last error."""
+    member, action = _get_disrupted_member(step), str(step)
+    if isinstance(step, MoveLeader):
+        symptom, action = "{member} is still the leader", "move the leadership"
+    problem = attempts.last_problem or Problem("unknown", f"it did not help to {action}")
+    return Problem(
+        GaveUp.kind,
+        f"{symptom.format(member=member.label)}: {problem.text}"
+        f" (attempted {attempts.disruptions + attempts.rejections} times)",
+        problem.remedy or f"look for the cause with etcd-resize logs {format_command(member.name)}",
+    )
 
 
 def _get_next_step_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:

@@ -48,20 +48,14 @@ from etcd_resize.planning.rules import Progress
 logger = logging.getLogger(__name__)
 
 
-def find_drainable_instances(stack: ManagedStack, members: Iterable[Member]) -> dict[int, Identity]:
-    """Find out which members' instances support a graceful etcd shutdown, and return them by member ID.
-
-    Only the stack's own instances are asked. Instances from older releases of etcd-resize do not know the drain
-    command.
-    """
+def find_own_instances(stack: ManagedStack, members: Iterable[Member]) -> dict[int, Identity]:
+    """Return the instances of those members that belong to the stack, by member ID."""
     identity_by_address = {managed.identity.address: managed.identity for managed in stack.state.members}
-    identities = {
+    return {
         member.id: identity_by_address[host]
         for member in members
         for host in member.hosts & identity_by_address.keys()
     }
-    statuses = stack.services.proxy.get_instance_statuses(identities.values())
-    return {member: identity for member, identity in identities.items() if statuses[identity].supports_drain}
 
 
 def _promote_learner(gateway: Gateway, step: Promote) -> None:
@@ -195,18 +189,28 @@ class StepExecutor:
         loop: ControlLoop,
         observe: Callable[[], ObservationT],
         plan: Callable[[ObservationT, Progress], Plan],
+        time_limit_remedy: str = "",
     ) -> ObservationT:
         """Run the control loop until no step is left, and return the last observation of the cluster.
 
         If the time runs out and Lambda will retry the event, this raises Unfinished. The next attempt then
-        continues the work.
+        continues the work. If the last attempt was still making progress, the error has ``time_limit_remedy``.
         """
         try:
             return loop.run(observe, plan)
         except OutOfTime as reason:
-            if self.stack.state.lock.attempt < MAX_ATTEMPTS:
+            if not self._is_last_attempt:
                 raise Unfinished(str(reason)) from reason
-            raise
+            if not (time_limit_remedy and (loop.progress.joined or loop.progress.left)):
+                raise
+            raise OutOfTime(
+                f"the change needs more than the 45 minutes that Lambda allows: {reason.problem.text}",
+                time_limit_remedy,
+            ) from reason
+
+    @property
+    def _is_last_attempt(self) -> bool:
+        return self.stack.state.lock.attempt >= MAX_ATTEMPTS
 
     def wait_for_interrupted_change(self) -> None:
         """Sleep for a few seconds, in case etcd is still applying a change from the previous CloudFormation event.
@@ -357,7 +361,10 @@ class StepExecutor:
         if member.is_learner or not member.health.serving or member.id in self._drained_member_ids:
             return None
         self._drained_member_ids.add(member.id)
-        return find_drainable_instances(self.stack, [member]).get(member.id)
+        statuses = self.stack.services.proxy.get_instance_statuses(
+            find_own_instances(self.stack, [member]).values()
+        )
+        return next((identity for identity, status in statuses.items() if status.supports_drain), None)
 
     def _start_etcd(self, step: StartEtcd) -> None:
         """Tell an instance to start its etcd now.
@@ -372,6 +379,9 @@ class StepExecutor:
             logger.info("%s", reason)
 
     def _apply_snapshot_step(self, gateway: Gateway, step: TakeSnapshot) -> None:
+        # If Lambda ended the last attempt, CloudFormation would time out without a reason.
+        if self._is_last_attempt:
+            gateway.long_call_deadline = self.deadline
         self.last_snapshot_uri = take_snapshot(self.stack, gateway, step.source, last=step.last)
 
     def _set_and_record_termination_protection(self, instance: str, *, protected: bool) -> None:

@@ -32,7 +32,7 @@ def take_snapshot(
     """
     _check_snapshot_cannot_crash_member(stack, source)
     clock = stack.services.clock
-    deadline = clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
+    deadline = min(clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS, gateway.long_call_deadline)
     name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
     if last and (source.is_learner or not source.health.serving):
         name_prefix = snapshot_names.format_partial_name_prefix(clock.time())

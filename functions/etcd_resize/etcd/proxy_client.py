@@ -6,6 +6,7 @@ requested twice: if its response is lost, the caller reads the cluster again.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -124,14 +125,16 @@ class ProxyClient:
         removed_members: Mapping[str, int] | None = None,
         instances: Sequence[Identity] | None = None,
         own_addresses: Sequence[str] | None = None,
+        response_deadline: float = math.inf,
     ) -> Mapping[str, Any]:
         """Invoke the proxy function, and return its raw response. ``ProxyEvent`` describes the optional arguments.
 
         The request is retried while the function is unreachable. A change gets a deadline, and is not retried after
-        a lost response.
+        a lost response. The response counts as lost at ``response_deadline``, which is in monotonic seconds.
         """
         started_at, changes = self.clock.monotonic(), request.changes
         deadline = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS if changes else None
+        timeout = min(request.timeout, max(response_deadline - started_at, CHANGE_START_TIMEOUT_SECONDS))
         event = operations.ProxyEvent(
             request.wire_name,
             to_arguments(request),
@@ -143,7 +146,7 @@ class ProxyClient:
         )
         while True:
             try:
-                response = self.invoke(to_arguments(event), request.timeout)
+                response = self.invoke(to_arguments(event), timeout)
             except Unreached as error:
                 may_have_run = changes and isinstance(error, Unanswered)
                 retry_timeout = CHANGE_START_TIMEOUT_SECONDS if changes else BUSY_TIMEOUT_SECONDS
@@ -189,6 +192,8 @@ class Gateway:
         """The Raft index that each learner must apply before its promotion, by member ID."""
         self._last_client_urls: tuple[str, ...] = ()
         """The client URLs of the members in the last view."""
+        self.long_call_deadline = math.inf
+        """The monotonic time at which the wait for a snapshot or a defragmentation ends. The work itself continues."""
 
     def view(self) -> ClusterView:
         """Return the current view of the cluster.
@@ -350,7 +355,7 @@ class Gateway:
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of a member. The member does not respond until that has finished."""
-        self._call(operations.DefragmentMember(member))
+        self._call(operations.DefragmentMember(member), deadline=self.long_call_deadline)
 
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
         """Stream a snapshot of ``source`` into the bucket, and return its URI.
@@ -358,10 +363,15 @@ class Gateway:
         ``begin`` is the prefix of the snapshot's name. With ``comparable``, the member also counts its keys, so
         that the snapshot check can compare them.
         """
-        return self._call(operations.StoreSnapshot(cluster, begin, source, comparable))
+        return self._call(
+            operations.StoreSnapshot(cluster, begin, source, comparable), deadline=self.long_call_deadline
+        )
 
     def _call(
-        self, request: operations.EtcdOperation[ResponseT], instances: Sequence[Identity] | None = None
+        self,
+        request: operations.EtcdOperation[ResponseT],
+        instances: Sequence[Identity] | None = None,
+        deadline: float = math.inf,
     ) -> ResponseT:
         """Send a request with the cluster's endpoints and credentials, and return its result.
 
@@ -370,7 +380,7 @@ class Gateway:
 
         def send() -> ResponseT:
             response = self._proxy.send_request(
-                request, self._access, self._removed_members, instances, self._list_own_addresses()
+                request, self._access, self._removed_members, instances, self._list_own_addresses(), deadline
             )
             self._removed_members = response.get("left", self._removed_members)
             return _unwrap_response(request, response)

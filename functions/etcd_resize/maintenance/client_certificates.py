@@ -20,11 +20,11 @@ from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
-from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.errors import EtcdResizeError, OutOfTime, Refused
 from etcd_resize.maintenance import renewal
 from etcd_resize.model import certificate_operations as operations
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
-from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.membership import ClusterView, format_hex_id
 from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import MoveLeader, Plan, RenewMemberCertificate, RestartMember
 from etcd_resize.model.serialization import from_dict, to_dict
@@ -237,12 +237,16 @@ def _restart_members_to_disconnect_clients(
 
     A revoked certificate keeps working on an open connection, and only a restart closes that connection. Raises
     Refused while the stack is being updated or repaired.
+
+    The members that an unfinished earlier attempt has restarted do not restart again, but the reply names them too.
     """
     services = stack.services
     state, version = services.state_store.read_state(stack.prefix)
     gateway = stack.connect(state)
     gate = PlanGate(stack, gateway, "the disconnection of revoked clients")
-    rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway, gate), dict[int, str]()
+    rotation = renewal.AuthorityRotation(stack, authority, gateway, gate)
+    registry = services.state_store.read_client_certificate_registry(stack.prefix)
+    restarted = [*registry.restarted_members]
     busy_error = Refused(
         "the members cannot restart while the stack is being updated or repaired",
         "run the same command again when etcd-resize status shows that this has finished",
@@ -251,22 +255,20 @@ def _restart_members_to_disconnect_clients(
         raise busy_error
 
     def restart_member(step: RestartMember) -> None:
-        member = step.member
-        try:
-            rotation.restart_with_new_authorities(step)
-        except Retryable as error:
-            # etcd can take longer to restart than the function waits for a response.
-            if not error.may_have_disrupted or any(
-                current.id == member.id and current.health.reachable for current in gateway.view().members
-            ):
-                raise
-        restarted[member.id] = member.name
+        rotation.restart_with_new_authorities(step)
+        restarted.append(format_hex_id(step.member.id))
+        renewal.update_client_registry(
+            stack,
+            lambda clients: decisions.record_restarted_member(
+                clients, registry, step.member, state.addresses
+            ),
+        )
 
     def plan_restarts(observation: tuple[ClusterView, Mapping[int, MemberTrust]], progress: Progress) -> Plan:
         if services.state_store.read_state(stack.prefix)[1] != version:
             raise busy_error
         trusts = {
-            member: replace(trust, trusts_current_authorities=member in restarted)
+            member: replace(trust, trusts_current_authorities=format_hex_id(member) in restarted)
             for member, trust in observation[1].items()
         }
         planned = rotation.plan_next_steps(observation[0], trusts, progress)
@@ -280,12 +282,22 @@ def _restart_members_to_disconnect_clients(
         MoveLeader: gate.move_leader,
     }
     clock = services.clock
-    with gate:
-        ControlLoop(
-            handlers,
-            clock,
-            clock.monotonic() + budget,
-            max_rejections=MAX_MAINTENANCE_REJECTIONS,
-            explain_start=partial(explain_pending_start, stack),
-        ).run(rotation.observe_cluster_and_member_trust, plan_restarts)
-    return {"Restarted": [*restarted.values()]}
+    loop = ControlLoop(
+        handlers,
+        clock,
+        clock.monotonic() + budget,
+        max_rejections=MAX_MAINTENANCE_REJECTIONS,
+        explain_start=partial(explain_pending_start, stack),
+    )
+    try:
+        with gate:
+            view, _ = loop.run(rotation.observe_cluster_and_member_trust, plan_restarts)
+    except OutOfTime as reason:
+        if not loop.progress.joined:  # Something else than the restarts has used the time.
+            raise
+        raise reason.with_remedy(
+            "run the same command again, which continues with the remaining members"
+        ) from reason
+    renewal.update_client_registry(stack, lambda clients: replace(clients, restarted_members=()))
+    names = {format_hex_id(member.id): member.name for member in view.members}
+    return {"Restarted": [names[member_id] for member_id in restarted if member_id in names]}

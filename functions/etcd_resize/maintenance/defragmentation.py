@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -9,15 +10,18 @@ from etcd_resize.engine import executor
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop, StepHandler
 from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanGate
 from etcd_resize.engine.startup import explain_pending_start
-from etcd_resize.errors import GaveUp
+from etcd_resize.errors import OutOfTime
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.instance_status import DATABASE_FILE, InstanceStatus
 from etcd_resize.model.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
 from etcd_resize.planning import housekeeping
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
 from etcd_resize.planning.rules import Progress
+
+CONTINUE_REMEDY = "run etcd-resize defragment, which continues with the remaining members"
 
 
 def defragment_all(context: MaintenanceContext) -> UpkeepResponse:
@@ -54,8 +58,12 @@ class Defragmentation:
     _sizes_before: dict[str, int] = field(default_factory=dict)
     """The database size in bytes that each defragmented member had before, by member name."""
     _longest_seconds: float = 0.0
-    """How long the slowest member has taken so far."""
-    _drainable_instances: dict[int, Identity] | None = None
+    """How long the slowest member has taken so far, including its restart."""
+    _began_at: dict[int, float] = field(default_factory=dict)
+    """The monotonic time of the first step for each member, by member ID."""
+    _finished_names: list[str] = field(default_factory=list)
+    _identities: Mapping[int, Identity] = field(default_factory=dict)
+    _statuses: Mapping[int, InstanceStatus] = field(default_factory=dict)
     _gate: PlanGate = field(init=False)
 
     def __post_init__(self) -> None:
@@ -68,7 +76,7 @@ class Defragmentation:
         """Defragment the members, and return their database sizes before and after."""
         context = self.context
         handlers: dict[type, StepHandler] = {
-            MoveLeader: self._gate.move_leader,
+            MoveLeader: self._move_leader,
             Drain: self._drain_member,
             Defragment: self._defragment_member,
             DisarmAlarm: lambda _: context.gateway.disarm(),
@@ -80,8 +88,18 @@ class Defragmentation:
             max_rejections=MAX_MAINTENANCE_REJECTIONS,
             explain_start=partial(explain_pending_start, context.stack),
         )
-        with self._gate:
-            view = loop.run(context.read_view, self._plan_next_steps)
+        try:
+            with self._gate:
+                view = loop.run(context.read_view, self._plan_next_steps)
+        except OutOfTime as reason:
+            if not self._began_at:  # Something else than the work has used the time.
+                raise
+            raise reason.with_remedy(
+                f"{CONTINUE_REMEDY} (done: {', '.join(self._finished_names) or 'none'})"
+            ) from reason
+        return self._build_response(view)
+
+    def _build_response(self, view: ClusterView) -> UpkeepResponse:
         sizes_after = {member.name: member.health.db_size for member in view.members}
         changes = [
             f"{name} from {size} to {sizes_after[name]} bytes"
@@ -90,6 +108,9 @@ class Defragmentation:
             for name, size in self._sizes_before.items()
         ]
         result: UpkeepResponse = {"Defragmented": "; ".join(changes) or "none"}
+        skipped = sorted(voter.name for voter in view.voters if voter.name not in self._sizes_before)
+        if skipped and not self.automatic:
+            result["Skipped"] = f"{', '.join(skipped)} (large, and almost without free space)"
         warning = releases.describe_defragmentation_risk(member.health.version for member in view.members)
         return {**result, "Warning": warning} if changes and warning else result
 
@@ -98,18 +119,18 @@ class Defragmentation:
         # because this function has no permission to ask CloudFormation.
         state, now = self.context.stack.state, self.context.stack.services.clock.time()
         is_busy = is_change_running(state, now) or is_recovery_pending(state)
-        if self._drainable_instances is None and any(
-            map(housekeeping.needs_drain_before_defragmentation, view.voters)
-        ):
-            self._drainable_instances = executor.find_drainable_instances(self.context.stack, view.voters)
-        drainable = {} if is_busy else self._drainable_instances or {}
+        statuses = self._read_statuses_of_large_members(view).items()
+        drainable = {member_id for member_id, status in statuses if status.supports_drain and not is_busy}
+        without_file = {member_id for member_id, status in statuses if DATABASE_FILE in status.deleted_files}
 
         def plan(view: ClusterView) -> Plan:
             if self.automatic:
                 return housekeeping.plan_auto_defragmentation(
                     view, progress, quotas=state.quotas, draining=drainable, resizing=is_busy
                 )
-            return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
+            return housekeeping.plan_defragmentation(
+                view, progress, quotas=state.quotas, draining=drainable, without_file=without_file
+            )
 
         self._gate.gateway = self.context.gateway  # The context reconnects if all members were replaced.
         reviewed = self._gate.review(view, plan)
@@ -118,29 +139,41 @@ class Defragmentation:
             return Plan(reviewed.goal)
         return reviewed
 
+    def _read_statuses_of_large_members(self, view: ClusterView) -> Mapping[int, InstanceStatus]:
+        """Return the agents' statuses by member ID. They are read once, and only if a member needs to be drained."""
+        if not self._statuses and any(map(housekeeping.needs_drain_before_defragmentation, view.voters)):
+            self._identities = executor.find_own_instances(self.context.stack, view.voters)
+            statuses = self.context.stack.services.proxy.get_instance_statuses(self._identities.values())
+            self._statuses = {
+                member_id: statuses[identity] for member_id, identity in self._identities.items()
+            }
+        return self._statuses
+
+    def _move_leader(self, step: MoveLeader) -> None:
+        self._begin_member_if_time_is_left(step.leader)
+        self._gate.move_leader(step)
+
     def _drain_member(self, step: Drain) -> None:
         """Restart a member gracefully, so that its clients move to other members before it is defragmented."""
-        self._require_time_to_defragment(step.member)
-        self._gate.drain_member(step, (self._drainable_instances or {})[step.member.id])
+        self._begin_member_if_time_is_left(step.member)
+        self._gate.drain_member(step, self._identities[step.member.id])
 
     def _defragment_member(self, step: Defragment) -> None:
-        seconds = self._require_time_to_defragment(step.member)
+        began_at = self._begin_member_if_time_is_left(step.member)
+        # etcd finishes a defragmentation even if the response is lost.
+        self._sizes_before.setdefault(step.member.name, step.member.health.db_size)
+        self._gate.gateway.long_call_deadline = self.context.deadline
         self._gate.defragment_member(step)
-        self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
-        self._sizes_before[step.member.name] = step.member.health.db_size
+        now = self.context.stack.services.clock.monotonic()
+        self._longest_seconds = max(self._longest_seconds, now - began_at)
+        self._finished_names.append(step.member.name)
 
-    @property
-    def _seconds_left(self) -> float:
-        return self.context.deadline - self.context.stack.services.clock.monotonic()
+    def _begin_member_if_time_is_left(self, member: Member) -> float:
+        """Return when the work on a member has begun. Raise OutOfTime instead of beginning work that cannot finish.
 
-    def _require_time_to_defragment(self, member: Member) -> float:
-        """Raise GaveUp if too little time is left to defragment this member, and otherwise return the seconds left.
-
-        The slowest defragmentation so far serves as the estimate.
+        The slowest member so far serves as the estimate.
         """
-        if self._longest_seconds > self._seconds_left:
-            raise GaveUp(
-                f"no time was left for {member.label}",
-                f"use etcdctl defrag (done: {', '.join(self._sizes_before) or 'none'})",
-            )
-        return self._seconds_left
+        now = self.context.stack.services.clock.monotonic()
+        if member.id not in self._began_at and now + self._longest_seconds > self.context.deadline:
+            raise OutOfTime(f"no time was left for {member.label}", CONTINUE_REMEDY)
+        return self._began_at.setdefault(member.id, now)

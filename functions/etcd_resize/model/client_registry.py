@@ -42,6 +42,9 @@ class ClientRegistry:
     """The addresses of the members that have not received the latest revocation list."""
     crl_copy_pending: bool = False
     """Whether the latest revocation list still has to be copied to ``SnapshotCopyBucket``."""
+    restarted_members: tuple[str, ...] = ()
+    """The hexadecimal IDs of the members that an unfinished ``--disconnect`` has restarted after they had received the
+    latest revocation list. An earlier release drops this field when it writes the registry, so all restart again."""
 
     def find_unrevoked_certificates(self, name: str) -> list[IssuedCertificate]:
         """Return the unrevoked certificates of the named client, oldest first, including expired ones."""

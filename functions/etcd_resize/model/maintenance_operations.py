@@ -23,6 +23,7 @@ class UpkeepResponse(TypedDict, total=False):
     Source: str
     Compacted: str
     Defragmented: str
+    Skipped: str
     Warning: str
     Nothing: str
 

@@ -74,7 +74,7 @@ def plan_next_removal(
         return Plan(goal)
     steps: list[Step] = []
     if view.leader and view.leader in old_members:
-        steps.append(plan_leadership_transfer(view, view.leader, old_members))
+        steps.append(plan_leadership_transfer(view, view.leader, old_members, progress.transfers))
     if progress.healthy_for < stabilization:
         steps.append(WaitUntilStable(stabilization))
     return Plan(goal, (*steps, RemoveMember(old_members[0])))

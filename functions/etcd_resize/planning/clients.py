@@ -13,6 +13,7 @@ from itertools import chain, count
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
+from etcd_resize.model.membership import Member, format_hex_id
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.users import ROOT, UserAccount, describe_invalid_name
@@ -183,8 +184,26 @@ def mark_certificates_revoked(
     )
     pending_members = tuple(sorted({*clients.members_missing_crl, *members}))
     return replace(
-        clients, certificates=tuple(certificates), members_missing_crl=pending_members, crl_copy_pending=True
+        clients,
+        certificates=tuple(certificates),
+        members_missing_crl=pending_members,
+        crl_copy_pending=True,
+        restarted_members=(),
     )
+
+
+def record_restarted_member(
+    clients: ClientRegistry, before_restart: ClientRegistry, member: Member, own_addresses: Collection[str]
+) -> ClientRegistry:
+    """Record that a member has closed its connections, unless a revoked client may have connected to it since.
+
+    A member of another stack is listed as lacking the revocation list only after the first delivery has ended.
+    """
+    uninformed = {*before_restart.members_missing_crl}
+    may_lack_list = member.hosts & uninformed if member.hosts & {*own_addresses} else uninformed
+    if may_lack_list or not clients.revoked_serials.keys() <= before_restart.revoked_serials.keys():
+        return clients
+    return replace(clients, restarted_members=(*clients.restarted_members, format_hex_id(member.id)))
 
 
 def get_certificate_state(issued: IssuedCertificate, authorities: Sequence[int], now: float) -> str:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from etcd_resize.etcd import releases
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
     Defragment,
@@ -27,6 +28,7 @@ from etcd_resize.planning.rules import (
     Progress,
     choose_snapshot_source,
     format_member_labels,
+    has_quota_headroom,
     judge_restart,
     plan_disarm_nospace_alarm,
     plan_leadership_transfer,
@@ -85,12 +87,23 @@ def plan_ca_rotation(
         steps.append(WaitUntilStable(stabilization))
     remaining = [member for member in view.voters if not trust_by_id[member.id].trusts_current_authorities]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
-        steps += [*_prepare_restart(view, member), RestartMember(member)]
+        steps += [*_prepare_restart(view, member, progress), RestartMember(member)]
     return Plan(
         goal,
         tuple(steps),
         "the certificate authorities that {member} reports are still not the requested ones",
     )
+
+
+def has_restart_begun(status: InstanceStatus, seconds_since_command: float, *, is_responding: bool) -> bool:
+    """Return whether the evidence shows that a member has acted on a command to restart, whose response is missing.
+
+    ``is_responding`` describes its etcd. Silence counts only if an old agent answers, because the network may be down.
+    """
+    if status.unit_state is None:
+        return status.is_known and not is_responding
+    uptime = status.etcd_uptime_seconds
+    return status.unit_state != "active" or (uptime is not None and uptime <= seconds_since_command)
 
 
 _DEFRAGMENTATION_SYMPTOM = "{member} is still not defragmented"
@@ -105,8 +118,8 @@ only if it is nearly full."""
 DRAIN_THRESHOLD_BYTES = 100 * 10**6
 """Above this amount of data, a member's clients are drained before its defragmentation, during which it renews no
 leases. A slow disk needs four seconds for this much data, and a ten-second lease tolerates a pause of six."""
-RESTART_TIMEOUT_SECONDS = 300.0
-"""How long a drained member may take to become healthy again. It may have to receive the leader's whole database."""
+NEGLIGIBLE_FREE_FRACTION = 0.02
+"""A large database with less than this fraction of free space is skipped, even if a user asks for a defragmentation."""
 NEARLY_FULL_FRACTION = 0.8
 """The fraction of its quota above which a database is nearly full. etcd counts the free space inside the database
 towards the quota."""
@@ -137,9 +150,17 @@ def plan_wait_for_defragmentation(view: ClusterView, own_hosts: Collection[str])
 
 
 def plan_defragmentation(
-    view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], draining: Collection[int]
+    view: ClusterView,
+    progress: Progress,
+    *,
+    quotas: Mapping[str, int],
+    draining: Collection[int],
+    without_file: Collection[int] = (),
 ) -> Plan:
-    """Plan to defragment all voters one at a time, ending with the leader.
+    """Plan to defragment the voters one at a time, ending with the leader.
+
+    Large members with almost no free space are skipped, so a second run continues where the first has ended. The
+    members with the IDs in ``without_file`` are never skipped, because this writes their deleted database file again.
 
     A member does not respond during its defragmentation. If all members have enough space afterwards, the plan
     disarms the NOSPACE alarm, so that etcd accepts writes again.
@@ -148,8 +169,13 @@ def plan_defragmentation(
     instances support draining.
     """
     goal = "defragment the cluster"
-    remaining = [member for member in view.voters if member.id not in progress.defragmented]
-    blocker = _plan_wait_if_drained_member_unhealthy(view, progress) or (
+    remaining = [
+        member
+        for member in view.voters
+        if member.id not in progress.defragmented
+        and (member.id in without_file or not _can_skip_defragmentation(member, quotas))
+    ]
+    blocker = (
         _find_defragmentation_blocker(view, quotas)
         if remaining
         else plan_wait_if_no_quorum(view)
@@ -183,10 +209,7 @@ def plan_auto_defragmentation(
     """
     goal = "defragment the members for which it is worth it"
     has_begun = progress.defragmented or progress.drained
-    if has_begun and (
-        wait_step := _plan_wait_if_drained_member_unhealthy(view, progress)
-        or plan_wait_if_unhealthy(view.voters, quotas)
-    ):
+    if has_begun and (wait_step := plan_wait_if_unhealthy(view.voters, quotas)):
         return Plan(goal, (wait_step,))
     if resizing or _find_defragmentation_blocker(view, quotas):
         return Plan(goal)
@@ -203,6 +226,20 @@ def plan_auto_defragmentation(
         goal,
         _build_defragmentation_steps(view, remaining, progress, quotas, draining),
         _DEFRAGMENTATION_SYMPTOM,
+    )
+
+
+def _can_skip_defragmentation(member: Member, quotas: Mapping[str, int]) -> bool:
+    """Return whether a member is large, and has almost no free space. Even a little counts if it could end NOSPACE."""
+    size, in_use = member.health.db_size, member.health.db_in_use
+    would_gain_headroom = any(
+        has_quota_headroom(in_use, quotas[host]) and not has_quota_headroom(size, quotas[host])
+        for host in member.hosts & quotas.keys()
+    )
+    return (
+        in_use > LARGE_DATABASE_BYTES
+        and size - in_use < NEGLIGIBLE_FREE_FRACTION * size
+        and not would_gain_headroom
     )
 
 
@@ -273,22 +310,13 @@ def _find_defragmentation_blocker(view: ClusterView, own_hosts: Collection[str])
     )
 
 
-def _plan_wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> Wait | None:
-    """Return a ``Wait`` step if a drained member has not become healthy again, or otherwise None.
-
-    Draining restarts a member, so that its clients move to other members before it is defragmented.
-    """
-    wait_step = plan_wait_if_unhealthy(
-        [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
-    )
-    return wait_step and replace(wait_step, cause="restart", timeout=RESTART_TIMEOUT_SECONDS)
-
-
-def _prepare_restart(view: ClusterView, member: Member) -> list[Step]:
+def _prepare_restart(view: ClusterView, member: Member, progress: Progress) -> list[Step]:
     """Plan what must precede a restart: a wait while it is unsafe, or a transfer that spares the leader's election."""
     if blocker := plan_wait_if_unsafe(judge_restart(view, member)):
         return [blocker]
-    return [plan_leadership_transfer(view, member)] if member == view.leader and len(view.voters) > 1 else []
+    if member == view.leader and len(view.voters) > 1:
+        return [plan_leadership_transfer(view, member, attempts=progress.transfers)]
+    return []
 
 
 def _build_defragmentation_steps(
@@ -315,7 +343,7 @@ def _build_defragmentation_steps(
     ):
         is_redundant = judge_restart(view, member).risk != Risk.INTERRUPTION
         if needs_drain_before_defragmentation(member) and member.id in draining and is_redundant:
-            steps += _prepare_restart(view, member)
+            steps += _prepare_restart(view, member, progress)
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))

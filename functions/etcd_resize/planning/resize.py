@@ -736,7 +736,7 @@ def _plan_voter_removals(
             publication.blocker,
         )
     if view.leader and view.leader in departing:
-        steps.append(plan_leadership_transfer(view, view.leader, departing))
+        steps.append(plan_leadership_transfer(view, view.leader, departing, progress.transfers))
     return (*steps, *map(RemoveMember, departing))
 
 

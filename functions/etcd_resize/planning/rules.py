@@ -6,6 +6,7 @@ This module does no I/O.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -78,6 +79,8 @@ class Progress:
     """The IDs of the members whose clients have been drained before a defragmentation."""
     defragmented: frozenset[int] = frozenset()
     """The IDs of the members that have been defragmented."""
+    transfers: tuple[MoveLeader, ...] = ()
+    """The attempts to move the leadership, including the failed ones."""
     disarmed: bool = False
     """Whether the NOSPACE alarm has been disarmed, and no member has left since."""
     healthy_for: float = 0.0
@@ -361,18 +364,22 @@ def plan_wait_until_safe(reason: str, remedy: str = "") -> Wait:
 
 
 def plan_leadership_transfer(
-    view: ClusterView, leader: Member, leaving: Sequence[Member] = ()
+    view: ClusterView, leader: Member, leaving: Sequence[Member] = (), attempts: Sequence[MoveLeader] = ()
 ) -> MoveLeader | Wait:
     """Plan to hand the leadership to a healthy voter that can keep it while the members in ``leaving`` are removed.
 
-    Every leadership transfer can lose writes in etcd, so a plan transfers the leadership only once.
+    Every leadership transfer can lose writes in etcd, so a plan transfers the leadership only once. If earlier
+    ``attempts`` have not moved it away from this leader, the voters that were tried least often are preferred.
     """
     assessment = assess_view(view)
     healthy = [voter for voter in assessment.voters if voter.is_serving]
-    if successor := choose_successor(assessment, healthy, assessment.select(*leaving)):
-        return MoveLeader(
-            leader, next(voter for voter in view.voters if format_hex_id(voter.id) == successor.id)
-        )
+    failures = Counter(format_hex_id(step.target.id) for step in attempts if step.leader.id == leader.id)
+    for count in sorted({failures[voter.id] for voter in healthy}):
+        candidates = [voter for voter in healthy if failures[voter.id] == count]
+        if successor := choose_successor(assessment, candidates, assessment.select(*leaving)):
+            return MoveLeader(
+                leader, next(voter for voter in view.voters if format_hex_id(voter.id) == successor.id)
+            )
     reason = f"no member could lead a majority instead of {leader.label}"
     if view.links and view.links.broken:
         return plan_wait_until_safe(f"{reason}: {view.links.describe_broken_links()}", NETWORK_REMEDY)

@@ -7,6 +7,10 @@ The figures are estimates from the disk speeds in ``docs/guides/production.md``,
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from itertools import product
+from random import Random
+
+import pytest
 
 GIB = 1024**3
 STEPS = ("boot", "start", "catch_up", "stop", "snapshot", "defragment", "upload", "unpack", "hash")
@@ -61,3 +65,24 @@ PROFILES = {
 has outgrown the memory. ``2GiB-tight`` is a full database on the default instance."""
 SUPPORTED_PROFILES = tuple(name for name in PROFILES if name != "8GiB-tight")
 """The profiles with which each operation must succeed."""
+SLOW_SEQUENCE_PROBABILITY = 0.2
+"""How many generated sequences have slow steps. Such a sequence polls far more often, which costs real time."""
+
+
+def list_slow_cases(*, in_ci: tuple[str, int]) -> list[object]:
+    """Return the pairs of a supported profile and a cluster size as pytest parameters. Only one of them runs in CI."""
+    return [
+        pytest.param(*case, marks=pytest.mark.ci if case == in_ci else pytest.mark.long)
+        for case in product(SUPPORTED_PROFILES, (1, 2, 3, 5, 7))
+    ]
+
+
+def draw_durations(random: Random) -> Durations | None:
+    """Draw how long each step takes, up to its duration in a supported profile. Most sequences get None instead."""
+    if random.random() >= SLOW_SEQUENCE_PROBABILITY:
+        return None
+    profile = PROFILES[random.choice(SUPPORTED_PROFILES)]
+    seconds = {
+        step: round(getattr(profile, step) * random.choice((0.1, random.random(), 1))) for step in STEPS
+    }
+    return replace(profile, **seconds)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from typing import Any
 
 from etcd_resize.engine.services import Attributes
-from etcd_resize.errors import Refused, Unfinished
+from etcd_resize.errors import Refused, Unanswered, Unfinished
+from etcd_resize.etcd.proxy_client import Invoke
 from tests.support.fakes.clock import FakeClock
 
 MAX_INVOCATION_SECONDS = 900.0
@@ -36,19 +38,39 @@ class LambdaLimit:
     @contextmanager
     def limit_invocation(self) -> Iterator[None]:
         """Run the block as one invocation, and raise LambdaTimeout from the sleep that exceeds the limit."""
+        try:
+            with self._end_after(MAX_INVOCATION_SECONDS):
+                yield
+        except LambdaTimeout:
+            self.timeout_count += 1
+            raise
+
+    @contextmanager
+    def _end_after(self, seconds: float) -> Iterator[None]:
         outer_end = self._ends_at
         if self.is_enforced:
-            self._ends_at = self.clock.now + MAX_INVOCATION_SECONDS
+            self._ends_at = self.clock.now + seconds
         try:
             yield
         finally:
             self._ends_at = outer_end
 
+    def limit_response_time(self, invoke: Invoke) -> Invoke:
+        """Wrap the invoker of the proxy function, so that a response is lost if it takes longer than its timeout."""
+
+        def invoke_with_timeout(event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
+            if not self.is_enforced or self.clock.now + seconds >= self._ends_at:
+                return invoke(event, seconds)
+            with suppress(LambdaTimeout), self._end_after(seconds):
+                return invoke(event, seconds)
+            raise Unanswered("the proxy function gave no answer (ReadTimeoutError)")
+
+        return invoke_with_timeout
+
     def end_overdue_invocation(self) -> None:
         """Turn the clock back to the limit and raise LambdaTimeout, if a sleep has passed the limit."""
         if self.clock.now > self._ends_at:
             self.clock.now, self._ends_at = self._ends_at, math.inf
-            self.timeout_count += 1
             raise LambdaTimeout
 
     def deliver_event(self, handle_event: Callable[[], Attributes]) -> Attributes:

@@ -186,7 +186,9 @@ class FakeStack(FakeCloudFormation):
         )
         store = self.bucket.open_store()
         return Services(
-            proxy=ProxyClient(create_invoker(lambda: inside), self.clock),
+            proxy=ProxyClient(
+                self.lambda_limit.limit_response_time(create_invoker(lambda: inside)), self.clock
+            ),
             state_store=store,
             snapshots=self.bucket,
             restore_folder=self.bucket,
