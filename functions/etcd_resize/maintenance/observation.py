@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
@@ -20,10 +21,11 @@ from etcd_resize.errors import (
     Unreached,
 )
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
 from etcd_resize.model.certificate_fields import parse_certificate_expiry
 from etcd_resize.model.health_history import HealthHistory
-from etcd_resize.model.membership import format_hex_id
+from etcd_resize.model.membership import ClusterView, format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput
 from etcd_resize.planning.health.links import (
     add_agent_reports,
@@ -133,15 +135,24 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
     )
 
 
+def _is_database_too_large(observed: Observations, view: ClusterView) -> bool:
+    """Return whether a database is nearly full, or has outgrown the memory with which a member was launched."""
+    quota = min(observed.state.quotas.values(), default=observed.quota)
+    launch_types = (managed.launch_settings.get("InstanceType", "") for managed in observed.state.members)
+    capacity = min(filter(None, map(estimate_page_cache_bytes, launch_types)), default=math.inf)
+    return any(
+        member.health.db_size >= NEARLY_FULL_FRACTION * quota or member.health.db_in_use > capacity
+        for member in view.members
+    )
+
+
 def add_live_data(stack: ManagedStack, observed: Observations) -> Observations:
-    """Return a copy of the observations with the size of the current keys, if a database is nearly full.
+    """Return a copy of the observations with the size of the current keys, if a database is too large.
 
     The report does not depend on the measurement, so an error only makes it unknown.
     """
-    view, quota = observed.view, min(observed.state.quotas.values(), default=observed.quota)
-    if not (view and view.has_quorum) or all(
-        member.health.db_size < NEARLY_FULL_FRACTION * quota for member in view.members
-    ):
+    view = observed.view
+    if not (view and view.has_quorum and _is_database_too_large(observed, view)):
         return observed
     try:
         live_data = stack.connect(observed.state).measure_live_data()

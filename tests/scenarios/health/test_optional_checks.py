@@ -184,3 +184,15 @@ def test_keys_are_read_only_on_demand_and_if_the_database_is_nearly_full(
     check = check_cluster_health(world.stack(), on_demand=on_demand)
     assert check
     assert check.observed.live_data == expected
+
+
+@pytest.mark.parametrize(("instance_type", "expected"), [("t4g.micro", LIVE_DATA), ("t4g.small", None)])
+def test_keys_are_read_if_the_database_has_outgrown_the_memory(
+    instance_type: str, expected: LiveData | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = MonitoredStack(1, settings={"InstanceType": instance_type})
+    world.etcd.sizes[world.etcd.members[0].id] = (GIB, GIB)
+    monkeypatch.setattr(Gateway, "measure_live_data", Mock(return_value=LIVE_DATA))
+    check = check_cluster_health(world.stack(), on_demand=True)
+    assert check
+    assert check.observed.live_data == expected
