@@ -53,7 +53,9 @@ class Adoption:
         if self.needs_confirmation:
             confirm_with_stack_name(self.stack.name)
         with report_if_interrupted("The adoption has not finished. To continue, run etcd-resize adopt"):
-            snapshot = self._invoke_maintenance("taking a snapshot", operations.CreateSnapshot())["Snapshot"]
+            snapshot = self._invoke_maintenance(
+                "taking a snapshot", operations.CreateSnapshot(on_demand=True)
+            )["Snapshot"]
             echo(f"The snapshot is {snapshot}")
             self._remove_old_members(survey)
         echo("Disable etcd on the old hosts, so that it does not start there again.")

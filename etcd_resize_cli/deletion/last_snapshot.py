@@ -245,7 +245,7 @@ def take_trial_snapshot(account: Account, stack: Stack) -> str:
     Return the error message, or an empty string on success.
     """
     try:
-        send_request(account, stack, CreateSnapshot())
+        send_request(account, stack, CreateSnapshot(on_demand=True))
     except CommandError as error:
         return f"{error}. Run etcd-resize status"
     return ""

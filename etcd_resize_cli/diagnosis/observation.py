@@ -25,7 +25,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.health.slowness import assess_slowness
-from etcd_resize_cli.cloud import denials, dns_records, monitoring, resource_inventory
+from etcd_resize_cli.cloud import denials, dns_records, job_logs, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report
 from etcd_resize_cli.cloud.snapshots import list_snapshots
@@ -34,7 +34,7 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members, outdated_role
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
-from etcd_resize_cli.diagnosis.checks import ownership
+from etcd_resize_cli.diagnosis.checks import jobs, ownership
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
@@ -97,7 +97,7 @@ def observe_cluster(
     is_informational: bool = False,
     get_failures: Callable[[], list[StackFailure]] = list,
 ) -> Situation:
-    """Collect the health report, instances, alarms, schedules and deleted resources of a cluster.
+    """Collect the health report, instances, alarms, schedules, failed jobs and deleted resources of a cluster.
 
     With ``brief``, search for deleted resources only if the cluster is unhealthy. The search takes about fifty API
     calls, which AWS throttles. ``get_failures`` returns the failures of the stack's last operation.
@@ -169,6 +169,8 @@ def observe_cluster(
         ],
     )
     situation = add_stack_status(situation, stack)
+    job_failures = job_logs.fetch_job_failures(account, stack, jobs.list_jobs_to_check(situation))
+    situation = replace(situation, job_failures=job_failures)
     if not (brief or situation.is_healthy):
         situation = replace(situation, console_failures=_fetch_console_failures(account, situation))
     if ownership.is_disowned(stack.parameters, stack.outputs.get("MemberList", ""), health):

@@ -10,7 +10,7 @@ from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
 from etcd_resize_cli.assignments import split_words
-from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Action, Replace, Restart, Subcommand
+from etcd_resize_cli.diagnosis.actions import Action, Replace, Restart, Subcommand
 from etcd_resize_cli.diagnosis.situation import Situation
 
 UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
@@ -44,7 +44,7 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
             yield from _find_update_obstacles(situation)
         case Subcommand(("defragment", *_)):
             yield from _find_defragmentation_obstacles(situation)
-        case _ if action == SNAPSHOT:
+        case Subcommand(("snapshot",) | ("snapshot", "--check")):
             yield from _find_access_obstacles(situation)
 
 

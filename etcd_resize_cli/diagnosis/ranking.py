@@ -10,13 +10,13 @@ from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
     Replace,
-    format_actions,
     parse_actions,
 )
 from etcd_resize_cli.diagnosis.checks import (
     authority,
     database,
     divergence,
+    jobs,
     load,
     members,
     network,
@@ -61,11 +61,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         # With an expired CA, the other findings are its symptoms, and their remedies would contradict the way out.
         return [dead_end] if dead_end.kind == "ca-expired" else [dead_end, *others]
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
-    if warning := situation.layout_warning:
-        # Its command is never the next one, because the zone that it names may still be out of order.
-        command = format_actions(parse_actions(warning.command), situation.options)
-        remedy = f"{warning.remedy}. Run: {command}" if command else warning.remedy
-        findings.append(Finding("zone", f"Warning: {warning.text}", remedy, severity=Severity.NOTICE))
+    findings += stack.check_zone_tolerance(situation)
     if quorum.explain_why_repair_should_wait(situation):
         # A missing rule can be the very cause that has to be removed first.
         causes = [*divergence.check_diverged_members(situation), *network.check_cluster_rules(situation)]
@@ -129,6 +125,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from _convert_remaining_problems(situation)
     yield from stack.check_instance_types(situation)
     yield from stack.check_orphaned_instances(situation)
+    yield from jobs.check_failed_jobs(situation)
     yield from database.check_database_fits_memory(situation)
     if situation.report_error:
         yield Finding.from_problem(situation.report_error)
@@ -172,6 +169,8 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
             continue
         if problem.kind == "dns-record" and (situation.dns_changes.missing or situation.dns_changes.wrong):
             continue  # The command's own comparison of the records has reported this.
+        if jobs.promises_failed_healing(problem, situation):
+            continue
         severity = Severity.NOTICE if problem.kind in NOTICE_KINDS else Severity.WARNING
         finding = replace(
             Finding.from_problem(problem, Severity.PROBLEM if problem in problems else severity),

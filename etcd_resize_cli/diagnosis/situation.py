@@ -8,6 +8,7 @@ from functools import cached_property
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.jobs import Job, JobFailure
 from etcd_resize.model.membership import PEER_PORT
 from etcd_resize.model.report import (
     DEGRADED,
@@ -61,6 +62,10 @@ class Situation:
     """The problems caused by an availability zone that has an outage or no capacity."""
     layout_warning: Problem | None = None
     """The warning that the loss of one zone would cost the quorum."""
+    size_warning: Problem | None = None
+    """The warning that the quorum depends on one zone, although that of a neighbouring size would not."""
+    job_failures: Mapping[Job, JobFailure] = field(default_factory=dict)
+    """The failure of each scheduled job that is still needed, and whose last run is known to have failed."""
     placement_problems: Sequence[Problem] = ()
     """The reasons why the stack's subnets or instance type keep members from being replaced."""
     options: str = ""

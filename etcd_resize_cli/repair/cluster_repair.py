@@ -13,6 +13,7 @@ from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.jobs import Job
 from etcd_resize.model.maintenance_operations import CheckHealth, DefragmentAll
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.planning.disruptions import Disruption, Effect
@@ -21,7 +22,7 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.safety import choose_successor
-from etcd_resize_cli.cloud import denials, image_parameter, instance_power, monitoring
+from etcd_resize_cli.cloud import denials, image_parameter, instance_power, job_logs, monitoring
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
@@ -41,6 +42,7 @@ from etcd_resize_cli.repair.state_repair import Repair
 from etcd_resize_cli.restart.gate import open_gate
 
 ELECTION_TIMEOUT_SECONDS = 30.0
+LOG_DELIVERY_TIMEOUT_SECONDS = 15.0
 TERMINATION_TIMEOUT_SECONDS = 600.0
 
 
@@ -131,16 +133,24 @@ def _plan_member_removals(account: Account, stack: Stack, situation: Situation) 
         )
 
 
-def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
-    """Yield a repair that retries the certificate renewal if the provider function's error alarm is firing.
+def plan_certificate_renewal_retry(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
+    """Yield a repair that retries the certificate renewal if its last run has failed, or if its alarm is firing.
 
     If the renewal fails again, the repair raises the function's error message.
     """
-    if not (alarm := monitoring.list_firing_alarms(account, stack).get(PROVIDER_ERRORS_ALARM)):
+    has_failed = Job.RENEWAL in situation.job_failures
+    if not (has_failed or PROVIDER_ERRORS_ALARM in situation.alarms):
         return
 
     def renew_and_reset_alarm() -> None:
         send_request(account, stack, RenewStackCertificates())
+        if has_failed:  # The diagnosis would repeat its warning until CloudWatch has the log of this run.
+            poll_until(
+                lambda: not job_logs.fetch_job_failures(account, stack, [Job.RENEWAL]),
+                LOG_DELIVERY_TIMEOUT_SECONDS,
+            )
+        if not (alarm := monitoring.list_firing_alarms(account, stack).get(PROVIDER_ERRORS_ALARM)):
+            return
         # Without this permission, the alarm clears by itself within minutes.
         with denials.skip_on_error("reset the alarm"):
             account.client("cloudwatch").set_alarm_state(

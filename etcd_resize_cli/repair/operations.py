@@ -113,9 +113,9 @@ class StackOperations:
         """Return the cluster's stored state."""
         return stored_state.read_state(self.account, self.stack)
 
-    def plan_certificate_renewal_retry(self) -> list[Repair]:
-        """Return a repair that retries the renewal of certificates if its alarm is firing."""
-        return list(cluster_repair.plan_certificate_renewal_retry(self.account, self.stack))
+    def plan_certificate_renewal_retry(self, situation: Situation) -> list[Repair]:
+        """Return a repair that retries the renewal of certificates if it has failed."""
+        return list(cluster_repair.plan_certificate_renewal_retry(self.account, self.stack, situation))
 
     # --- The provider function ---
 

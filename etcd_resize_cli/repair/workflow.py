@@ -7,6 +7,8 @@
 4. A lost quorum is recovered.
 5. One stack update recreates deleted member stacks and replaces lost members. Both need a quorum.
 6. After a recovery, stage 3 runs again, for the members that were down and for the repairs that need a quorum.
+7. A failed renewal of the certificates is retried last, because it may fail again. After a recovery, it is left to the
+   next run, so that its error is not mistaken for that of the recovery.
 
 Each stage prints what it will do, and asks for confirmation before it changes anything.
 """
@@ -113,7 +115,7 @@ class RepairWorkflow:
         if is_split_without_majority(situation):
             return RepairOutcome(situation, self._has_acted)
         confirmed_repairs = self._plan_cluster_repairs(situation)
-        self._confirm_and_perform([*confirmed_repairs, *operations.plan_certificate_renewal_retry()])
+        self._confirm_and_perform(confirmed_repairs)
         health = operations.fetch_health_report()
         if is_recovering := _needs_recovery(health):
             # The data of another cluster can have the highest revision. It has been saved.
@@ -141,6 +143,7 @@ class RepairWorkflow:
             with show_progress(operations.console, "delete the DNS records of the removed members"):
                 self._correct_dns_records()
             situation = operations.observe_cluster()
+        situation = situation if is_recovering else self._retry_failed_renewal(situation)
         return RepairOutcome(situation, self._has_acted or has_recreated_image_parameter or is_recovering)
 
     def describe_next_steps(self) -> Iterator[str]:
@@ -183,9 +186,7 @@ class RepairWorkflow:
     def _describe_cluster_steps(self, situation: Situation) -> Iterator[str]:
         """Yield the lines of ``--dry-run`` for the running cluster, its quorum, and a failed rollback."""
         operations = self._operations
-        yield from _describe_repairs(
-            [*self._plan_cluster_repairs(situation), *operations.plan_certificate_renewal_retry()]
-        )
+        yield from _describe_repairs(self._plan_cluster_repairs(situation))
         if situation.report.recovery_running:
             yield "- leave the running repair or restore alone"
         elif situation.report.recovering:
@@ -203,6 +204,8 @@ class RepairWorkflow:
             yield "- if the quorum does not return, find the newest data, and ask before rebuilding the cluster from it"
         if operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
             yield "- continue the rollback of the last update"
+        if not _needs_recovery(situation.report):
+            yield from _describe_repairs(operations.plan_certificate_renewal_retry(situation))
 
     def _check_given_up_members_exist(self) -> None:
         """Raise CommandError if ``--give-up`` names something that is not a member of the stack."""
@@ -274,6 +277,13 @@ class RepairWorkflow:
         ):
             repairs.append(Repair(f"correct the DNS records, because {problems}", self._correct_dns_records))
         return repairs
+
+    def _retry_failed_renewal(self, situation: Situation) -> Situation:
+        """Retry the renewal of the certificates if it has failed, and return the situation afterwards."""
+        if not (retries := self._operations.plan_certificate_renewal_retry(situation)):
+            return situation
+        self._confirm_and_perform(retries)
+        return self._operations.observe_cluster()
 
     def _correct_dns_records(self) -> None:
         """Compare the DNS records again, and correct them unless an update has begun since the confirmation."""

@@ -32,7 +32,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
     with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
-        response = send_request(account, stack, CreateSnapshot())
+        response = send_request(account, stack, CreateSnapshot(on_demand=True))
     print(response.get("Snapshot") or response["Nothing"])
     if arguments.check:
         check_result = send_request(account, stack, CheckSnapshot())

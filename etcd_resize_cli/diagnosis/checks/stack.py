@@ -1,4 +1,4 @@
-"""Check the stack's resources in AWS: its instances, schedules and alarms."""
+"""Check the stack's resources in AWS: its instances, zones, schedules and alarms."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
     Action,
+    format_actions,
+    parse_actions,
 )
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -17,11 +19,16 @@ from etcd_resize_cli.diagnosis.situation import Situation
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
 PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
+HEALTH_SILENT_ALARM = "HealthSilentAlarm"
 ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
     MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs maintenance shows why", (SNAPSHOT,)),
     PROVIDER_ERRORS_ALARM: ("etcd-resize logs shows why", (REPAIR,)),
     "FailedResizeAlarm": ("etcd-resize why shows what has failed", ()),
-    **dict.fromkeys(("HealthErrorsAlarm", "HealthSilentAlarm"), ("etcd-resize logs health shows why", ())),
+    "HealthErrorsAlarm": ("etcd-resize logs health shows why", ()),
+    HEALTH_SILENT_ALARM: (
+        "most other alarms cannot fire meanwhile. Run etcd-resize logs health, and see docs/incidents/health-check.md",
+        (),
+    ),
 }
 """The remedy and the actions for each alarm whose cause does not appear in the health report."""
 RECENT_SNAPSHOT_SECONDS = 300.0
@@ -88,6 +95,24 @@ def check_orphaned_instances(situation: Situation) -> Iterator[Finding]:
         yield Finding("instance", text, "", (REPAIR,), Severity.WARNING)
 
 
+def check_zone_tolerance(situation: Situation) -> Iterator[Finding]:
+    """Report that the loss of one zone would cost the quorum, with the move or the size that avoids this.
+
+    Neither is the next command. The size is the user's choice, and the zone of a move may still be out of order.
+    """
+    move, size = situation.layout_warning, situation.size_warning
+    if not (warning := move or size):
+        return
+    command = format_actions(parse_actions(warning.command), situation.options)
+    remedy = ". Otherwise, ".join(problem.remedy for problem in (size, move) if problem and problem.remedy)
+    yield Finding(
+        "zone",
+        f"Warning: {warning.text}",
+        f"{remedy}. Run: {command}" if command else remedy,
+        severity=Severity.WARNING if size else Severity.NOTICE,
+    )
+
+
 def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[Finding]:
     """Report each CloudWatch alarm that is firing.
 
@@ -105,4 +130,7 @@ def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[
             if is_resolved
             else f"{alarm} fires"
         )
-        yield Finding("alarm", text, remedy, actions, Severity.WARNING if actions else Severity.NOTICE)
+        needs_attention = bool(actions) or alarm == HEALTH_SILENT_ALARM
+        yield Finding(
+            "alarm", text, remedy, actions, Severity.WARNING if needs_attention else Severity.NOTICE
+        )

@@ -22,7 +22,7 @@ from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import findings
-from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet, find_critical_zone
 
 
 def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str] | None = None) -> Layout:
@@ -103,7 +103,7 @@ def prefetch_layout(account: Account, stack: Stack, instances: Collection[Member
 
     This is for callers that save calls. ``status`` always describes the layout, while it waits for the health report.
     """
-    is_needed = findings.has_critical_zone([instance.zone for instance in instances])
+    is_needed = len(instances) > 1 and find_critical_zone([instance.zone for instance in instances])
     return try_describe_layout(account, stack) if is_needed else None
 
 
@@ -152,6 +152,7 @@ def add_zone_findings(
         failed_zones=failed_zones,
         zone_problems=problems,
         layout_warning=findings.find_layout_warning(situation, layout),
+        size_warning=findings.find_size_warning(situation, layout),
         placement_problems=findings.find_placement_problems(layout)
         if layout and not stack.is_changing
         else (),

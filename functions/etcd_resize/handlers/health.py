@@ -32,6 +32,7 @@ from etcd_resize.etcd import published, releases
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
+from etcd_resize.maintenance.job_log import log_job_run
 from etcd_resize.maintenance.name_check import NameCheck
 from etcd_resize.maintenance.observation import (
     add_comparison_and_history,
@@ -41,12 +42,14 @@ from etcd_resize.maintenance.observation import (
 )
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
-from etcd_resize.maintenance.report.results import HealthCheck, Observations, Topic
+from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.jobs import Job
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.plan import Wait
 from etcd_resize.model.report import HEALTHY
 from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.snapshots import SnapshotCheckResult
@@ -275,12 +278,15 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     if not read_only:
         stop_abandoned_instances(stack.services, report.observed.state)
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
-        report = replace(report, healing=heal_dead_member(stack, report, minutes * 60.0, read_only=read_only))
+        report = replace(
+            report, healing=_heal_and_log_outcome(stack, report, minutes * 60.0, read_only=read_only)
+        )
     if days := int(os.environ["REFRESH_DAYS"]):
         hour = os.environ["REFRESH_HOUR"]
         report = replace(
             report, refreshing=replace_outdated_members_if_due(stack, report, days, hour, read_only=read_only)
         )
+    report = replace(report, scheduled_jobs=_list_scheduled_jobs(stack, report))
     if not read_only:
         _log_report(report, stack.name, context.aws_request_id)
         metrics = build_metrics(report)
@@ -292,6 +298,30 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         if report.observed.dns_problem:  # This comes last, because Route 53 may not respond.
             retry_failed_publication(stack, report.observed.state, report.view)
     return serialize_report(report)
+
+
+def _heal_and_log_outcome(
+    stack: ManagedStack, report: HealthCheck, replace_after: float, *, read_only: bool
+) -> AutomationStatus:
+    """Take the next step of the healing, and log its outcome. A read-only run attempts nothing, so it is not logged."""
+    if read_only:
+        return heal_dead_member(stack, report, replace_after, read_only=True)
+    with log_job_run(Job.HEALING) as run:
+        status = heal_dead_member(stack, report, replace_after)
+        run.is_skipped = isinstance(status.step, Wait)
+        run.problem = status.step if isinstance(status.step, Problem) else None
+        return status
+
+
+def _list_scheduled_jobs(stack: ManagedStack, report: HealthCheck) -> tuple[Job, ...]:
+    """Return the jobs that are turned on. Without TLS, the renewal only copies the parameters to the offsite bucket."""
+    is_enabled = {
+        Job.SNAPSHOT: os.environ["SNAPSHOT_RATE"] not in {"", "off"},
+        Job.SNAPSHOT_CHECK: report.observed.max_check_age is not None,
+        Job.RENEWAL: bool(stack.settings.tls_settings or stack.settings.copy_bucket),
+        Job.HEALING: report.healing is not None,
+    }
+    return tuple(job for job in Job if is_enabled[job])
 
 
 def _is_stack_being_created(stack: ManagedStack) -> bool:
@@ -314,6 +344,7 @@ def _log_report(report: HealthCheck, stack: str, request_id: str) -> None:
     data = serialize_report(report)
     for key in ("text", "managed", "dns_names", "elected", "newer_version", "findings", "links", "evidence"):
         del data[key]
+    del data["scheduled_jobs"]
     del data["snapshot_size"], data["recovery_running"]
     for member in data.pop("members"):
         del member["reachable"], member["follows"], member["revision"]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -22,7 +23,9 @@ from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
+from etcd_resize.maintenance.job_log import log_job_error, log_job_run
 from etcd_resize.model import maintenance_operations as operations
+from etcd_resize.model.jobs import Job
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
@@ -55,11 +58,14 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
         request = from_dict(ROUTES[action].operation, event)
     except MalformedRecord as error:
         raise InvalidRequest(error.problem.text) from error
-    state = stack.reload()
-    if not state.has_data:
-        return {"Nothing": "the cluster is not complete yet"}
-    logger.info("%s of %s", action, stack.prefix)
-    context = MaintenanceContext(stack, stack.connect(state), stack.services.clock.monotonic() + budget)
+    takes_snapshot = isinstance(request, operations.CreateSnapshot | operations.SnapshotAndAutoDefragment)
+    on_demand = isinstance(request, operations.CreateSnapshot) and request.on_demand
+    with log_job_error(Job.SNAPSHOT, on_demand=on_demand) if takes_snapshot else nullcontext():
+        state = stack.reload()
+        if not state.has_data:
+            return {"Nothing": "the cluster is not complete yet"}
+        logger.info("%s of %s", action, stack.prefix)
+        context = MaintenanceContext(stack, stack.connect(state), stack.services.clock.monotonic() + budget)
     return to_dict(ROUTES[action].handler(context, request))
 
 
@@ -99,13 +105,21 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
     return response
 
 
+def _run_snapshot_job(context: MaintenanceContext, *, on_demand: bool) -> operations.UpkeepResponse:
+    """Take a snapshot, and log the outcome before a defragmentation can fail in the same invocation."""
+    with log_job_run(Job.SNAPSHOT, on_demand=on_demand):
+        return take_snapshot_and_copy_offsite(context)
+
+
 ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
-    operations.CreateSnapshot.route_to(lambda context, _: take_snapshot_and_copy_offsite(context)),
+    operations.CreateSnapshot.route_to(
+        lambda context, request: _run_snapshot_job(context, on_demand=request.on_demand)
+    ),
     operations.DefragmentAll.route_to(lambda context, _: defragment_all(context)),
     operations.CompactAndDefragment.route_to(lambda context, _: compact_and_defragment(context)),
     operations.AutoDefragment.route_to(lambda context, _: auto_defragment(context)),
     operations.SnapshotAndAutoDefragment.route_to(
-        lambda context, _: take_snapshot_and_copy_offsite(context) | auto_defragment(context)
+        lambda context, _: _run_snapshot_job(context, on_demand=False) | auto_defragment(context)
     ),
     operations.Idle.route_to(lambda *_: operations.UpkeepResponse(Nothing="the scheduled upkeep is turned off")),
     operations.ListUsers.route_to(lambda context, _: authentication.list_users_and_access_gaps(context)),

@@ -32,6 +32,8 @@ from etcd_resize.errors import EtcdResizeError, Problem, Refused, Retryable
 from etcd_resize.etcd import bolt, releases, snapshot_file
 from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
+from etcd_resize.maintenance.job_log import log_job_run
+from etcd_resize.model.jobs import Job
 from etcd_resize.model.maintenance_operations import CheckSnapshot, PrefixUsageReport, ReportPrefixUsage
 from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.planning import check_memory
@@ -299,4 +301,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         return ReportPrefixUsage.serialize_response(
             report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
         )
-    return CheckSnapshot.serialize_response(verify_newest_snapshot_and_store_result(stack, budget, memory_mb))
+    with log_job_run(Job.SNAPSHOT_CHECK) as run:
+        response = verify_newest_snapshot_and_store_result(stack, budget, memory_mb)
+        run.is_skipped = "Nothing" in response
+    return CheckSnapshot.serialize_response(response)

@@ -38,6 +38,8 @@ class CreateSnapshot(UpkeepOperation, wire_name="snapshot"):
     """Store a snapshot in the stack's bucket, and copy it to the offsite bucket."""
 
     may_need_upgrade = False
+    on_demand: bool = False
+    """Whether a user has requested the snapshot. The schedule can send this operation, too."""
 
 
 class DefragmentAll(UpkeepOperation, wire_name="defragment"):

@@ -211,6 +211,8 @@ class HealthReport:
     """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
     healing: str = "off"
     refreshing: str = "off"
+    scheduled_jobs: tuple[str, ...] = ()
+    """The jobs that are turned on. Releases up to 0.13 list none, and do not log the outcomes of their runs."""
     recovering: bool = False
     recovery_running: bool = False
     """Whether a function has worked on the unfinished recovery within the last minute."""

@@ -34,7 +34,7 @@ from etcd_resize.model.plan import (
     StartEtcd,
     Wait,
 )
-from etcd_resize.model.text import format_command
+from etcd_resize.model.text import format_hash_comparison_command
 from etcd_resize.planning.advertised_urls import plan_refusal_if_unreachable_urls
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -162,9 +162,9 @@ def plan_refusal_if_corrupt(view: ClusterView) -> Refuse | None:
         return None
     advice = "run etcd-resize repair, then replace this member"
     if not all(alarm.member_id for alarm in corrupt_alarms):
-        # With --cluster, etcdctl would also visit the cluster's name, and so count one member's hash several times.
-        endpoints = ",".join(url for voter in view.voters for url in voter.client_urls[:1])
-        command = f"ETCDCTL_ENDPOINTS={format_command(endpoints)} etcdctl endpoint hashkv"
+        command = format_hash_comparison_command(
+            url for voter in view.voters for url in voter.client_urls[:1]
+        )
         advice = f"{command} shows whose data differ. Remove that member, then disarm the alarm"
     return Refuse(
         f"etcd has raised the alarm {', '.join(map(str, corrupt_alarms))}, and refuses all writes", advice

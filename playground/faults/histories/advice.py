@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Callable
@@ -44,6 +45,13 @@ def follow_advice(world: FaultWorld, log: Callable[[str], None]) -> None:
         log(f"Next: {advice} (exit status {result.returncode})")
 
 
+def _warns_only_of_size(world: FaultWorld) -> bool:
+    """Return whether the only warning is that the size, which the history has chosen, depends on one zone."""
+    status = world.run_shell_line(f"etcd-resize --stack {world.stack} status --json 2>/dev/null")
+    findings = json.loads(status.stdout)["diagnosis"] if status.returncode == 0 else []
+    return [finding["kind"] for finding in findings if finding["severity"] != "notice"] == ["zone"]
+
+
 def _wait_for_verdict(world: FaultWorld) -> tuple[bool, str, str]:
     """Run ``status``, and return whether the stack is fine, the advised command, and the whole output.
 
@@ -53,6 +61,9 @@ def _wait_for_verdict(world: FaultWorld) -> tuple[bool, str, str]:
     while True:
         status = world.run_shell_line(f"etcd-resize --stack {world.stack} status")
         advice = "".join(NEXT_COMMAND_PATTERN.findall(status.stdout))
-        is_fine = not advice and f"{world.stack} is fine: " in status.stdout
+        is_fine = not advice and (
+            f"{world.stack} is fine: " in status.stdout
+            or (status.returncode == 0 and _warns_only_of_size(world))
+        )
         if is_fine or advice or time.monotonic() > deadline:
             return is_fine, advice, status.stdout

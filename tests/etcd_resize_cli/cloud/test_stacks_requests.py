@@ -39,6 +39,7 @@ RECOVERY = {
 }
 
 RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any]]] = [
+    (upkeep.CreateSnapshot(on_demand=True), "upkeep", {"action": "snapshot", "on_demand": True}, {"Snapshot": "s3://b/k"}),
     (upkeep.CreateSnapshot(), "upkeep", {"action": "snapshot"}, {"Snapshot": "s3://b/k", "Source": "etcd-2"}),
     (upkeep.CreateSnapshot(), "upkeep", {"action": "snapshot"}, {"Nothing": "the cluster is not complete yet"}),
     (upkeep.DefragmentAll(), "upkeep", {"action": "defragment"}, {"Defragmented": "none", "Warning": "risky"}),

@@ -172,7 +172,9 @@ def test_sam_delete_spares_the_other_stack_of_a_samconfig_outside_the_clone(
     desk.run_verbatim([f"sam deploy {select} {name}" for name in names])
     assert "Deleting S3 object" in desk.run_verbatim([f"sam delete {select} test --no-prompts"])
     desk.run_verbatim([f"etcd-resize resize 2 {select} prod --yes"])
-    assert "orders-prod is fine: 2 of 2" in desk.run_verbatim([f"etcd-resize status {select} prod"])
+    assert "orders-prod works, but needs attention: 2 of 2" in desk.run_verbatim(
+        [f"etcd-resize status {select} prod"]
+    )
 
 
 @pytest.mark.long

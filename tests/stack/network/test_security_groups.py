@@ -179,5 +179,9 @@ def test_advice_of_status_restores_every_deleted_rule(pair: FilteredVpc, tmp_pat
     )
     assert "works, but needs attention" in printed
     assert "(PrometheusSecurityGroupId)" in printed
-    assert "filtered is fine" in follow_advice(desk, printed)
+    printed = follow_advice(desk, printed)
+    assert "filtered works, but needs attention: 2 of 2" in printed, (
+        "two members do not survive the loss of a zone"
+    )
+    assert ("has no rule" in printed, "Next:" in printed) == (False, False)
     assert (pair.find_open_ports(), world.fingerprint_machines()) == (OPEN_PORTS, machines)

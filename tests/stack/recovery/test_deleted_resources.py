@@ -273,7 +273,7 @@ def test_deleted_alarm_and_function_do_not_block_the_recovery_of_deleted_members
     playground.client("lambda").delete_function(FunctionName="both-etcd-inside")
     printed = desk.run_commands(["etcd-resize repair --yes"])
     assert "the newest data:\n  the member both-2, revision" in printed
-    assert "both is fine: 2 of 2 members are healthy." in printed
+    assert "both works, but needs attention: 2 of 2 members are healthy." in printed
     assert "yes" in run_etcdctl(desk, "get kept")
 
 

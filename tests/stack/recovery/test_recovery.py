@@ -482,5 +482,5 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
             curl.chmod(0o755)
         assert message in desk.run_commands([f"! etcd-resize restore {snapshot} --yes"])
         assert (world.describe_members_by_id(), read_test_keys(world)) == (members, {b"kept"})
-        assert "is fine: 2 of 2" in desk.run_commands(["etcd-resize status"])
+        assert "works, but needs attention: 2 of 2" in desk.run_commands(["etcd-resize status"])
     world.resize(3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -58,6 +59,8 @@ class FakeAccount:
         self.names, self.region = names, region
         self.calls: list[tuple[float, float]] = []
         self.before_call: Callable[[str, dict[str, Any]], object] = lambda *_: None
+        self.log_events: dict[str, list[dict[str, Any]]] = defaultdict(list)
+        """The events of each log group, oldest first."""
         self.responses: dict[str, Any] = {}
         """The responses that replace the default ones, by operation."""
 
@@ -113,6 +116,14 @@ class FakeAccount:
             "invoke": {"Payload": SimpleNamespace(read=lambda: json.dumps(REPORT))},
             "describe_instances": {"Reservations": [{"Instances": [INSTANCE | {"Tags": format_tags(tags)}]}]},
             "describe_alarms": {"MetricAlarms": []},
+            "filter_log_events": {
+                "events": [
+                    event
+                    for event in self.log_events.get(request.get("logGroupName", ""), ())
+                    if event["timestamp"] >= request["startTime"]
+                    and request.get("filterPattern", "") in event["message"]
+                ]
+            },
             "get_console_output": {},
             "list_rules": {"Rules": []},
             "list_stack_resources": {"StackResourceSummaries": []},

@@ -50,7 +50,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.repair.state_repair import StateDiagnosis
 from tests.support.fakes import events
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import get_entry_instance, get_entry_name, get_entry_number
@@ -516,9 +516,6 @@ class FakeOperations(StackOperations):
 
     def read_state(self) -> State:
         return self._world.stack().state
-
-    def plan_certificate_renewal_retry(self) -> list[Repair]:
-        return []
 
     def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
         return send_request(self.account, self.stack, request)

@@ -86,6 +86,7 @@ def build_document(report: HealthCheck) -> HealthReport:
         paused_patroni=observed.paused_patroni,
         healing=report.healing.step_text if report.healing else "off",
         refreshing=report.refreshing.step_text if report.refreshing else "off",
+        scheduled_jobs=report.scheduled_jobs,
         recovering=state.recovery.unfinished,
         recovery_running=is_recovery_running(state, observed.now),
         unstopped=tuple(list_instances_to_fence(state)),

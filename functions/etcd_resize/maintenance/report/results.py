@@ -11,6 +11,7 @@ from etcd_resize.model.certificate_fields import AuthorityExpiry
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.jobs import Job
 from etcd_resize.model.load import LiveData
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
@@ -236,6 +237,8 @@ class HealthCheck:
     healing: AutomationStatus | None = None
     refreshing: AutomationStatus | None = None
     """The status of healing and of refreshing. Each is None if that feature is turned off."""
+    scheduled_jobs: tuple[Job, ...] = ()
+    """The jobs that are turned on."""
 
     @property
     def view(self) -> ClusterView | None:

@@ -19,11 +19,13 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.members import parse_state_transition_time
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.diagnosis.zones.findings import (
     ZoneObservations,
     diagnose_failed_zones,
     find_layout_warning,
     find_placement_problems,
+    find_size_warning,
     find_zone_failures,
 )
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
@@ -93,6 +95,52 @@ def build_launch_failure(message: str = NO_CAPACITY, age: float = 0.0) -> list[S
 def test_a_warning_needs_a_layout_that_survives_every_zone(layout: Layout, command: str | None) -> None:
     warning = find_layout_warning(build_situation(layout), layout)
     assert (warning and warning.command) == command
+
+
+@pytest.mark.parametrize(
+    ("layout", "sizes"),
+    [
+        (build_layout("a,b,c", 4), "3 or 5"),
+        (build_layout("a,b,c", 4, zones="abcd"), "3 or 5"),
+        (build_layout("a,b,c,a,a", 4), "3"),
+        (build_layout("a,a,b,b,c", 4), "5"),
+        (build_layout("a,b,c", 2), "3"),
+    ],
+)
+def test_size_that_is_less_safe_than_its_neighbour_gets_one_warning_without_a_command(
+    layout: Layout, sizes: str
+) -> None:
+    situation = build_situation(layout)
+    move, size = find_layout_warning(situation, layout), find_size_warning(situation, layout)
+    verdict = judge_cluster(replace(situation, layout_warning=move, size_warning=size))
+    (warning,) = verdict.findings
+    assert (verdict.is_healthy, verdict.warnings, warning.command) == (True, [warning], "")
+    assert "the zone a has" in warning.text
+    assert f"ClusterSize of {sizes} would" in warning.remedy
+
+
+@pytest.mark.parametrize(
+    ("layout", "fields"),
+    [
+        *((build_layout("a,b,c", size), {}) for size in (1, 3, 6)),
+        (build_layout("a,b", 4), {}),
+        (build_layout("a,b,unknown", 2), {}),
+        (build_layout("a,b,c", 4, parameters={"ExistingEndpoints": "http://10.0.0.9:2379"}), {}),
+        (build_layout("a,b,c", 4), {"status": "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"}),
+        (build_layout("a,b,c", 4), {"instances": ()}),
+        (build_layout("a,b,c", 5), {"parameters": {"ClusterSize": "4"}}),
+    ],
+)
+def test_size_gets_no_warning_unless_a_neighbour_is_known_to_be_safer(
+    layout: Layout, fields: dict[str, Any]
+) -> None:
+    assert find_size_warning(replace(build_situation(layout), **fields), layout) is None
+
+
+def test_size_is_judged_by_the_zones_of_the_instances() -> None:
+    spread, crowded = build_layout("a,b,c,d", 4, zones="abcd"), build_layout("a,b,c", 4)
+    assert find_size_warning(build_situation(spread), crowded) is None
+    assert find_size_warning(build_situation(crowded), None)
 
 
 def test_the_member_that_moved_last_moves_back() -> None:
