@@ -6,7 +6,7 @@ etcd provides no snapshot in that state, so the instances upload their databases
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
@@ -65,6 +65,8 @@ class MemberDataClient:
     stack_id: str
     deadline: float
     """The deadline in monotonic seconds."""
+    _searched_uploads: dict[tuple[DesiredMember, int], UploadedDatabase] = field(default_factory=dict)
+    """What stopped members have uploaded for the search for Patroni clusters, by member and revision."""
 
     def read_revision(self, member: DesiredMember) -> int:
         """Return the etcd revision in the member's database file, or 0 if the member has no readable data.
@@ -86,6 +88,13 @@ class MemberDataClient:
             raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
         return UploadedDatabase([uri for uri, _ in parts[: upload.parts]], upload.md5)
 
+    def upload_stopped_database(self, member: DesiredMember, revision: int) -> UploadedDatabase:
+        """Upload the database of a stopped member, unless the search for Patroni clusters has just done so.
+
+        Two uploads of a large database do not fit into one invocation.
+        """
+        return self._searched_uploads.get((member, revision)) or self.upload_database(member)
+
     def find_patroni_clusters(
         self, min_revision: int, *, may_upload: bool
     ) -> tuple[PatroniCluster, ...] | None:
@@ -104,7 +113,11 @@ class MemberDataClient:
                     return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
                 logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
             elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
-                upload = self.upload_database(member)
+                status, upload = self._get_instance_status(member), self.upload_database(member)
+                if (
+                    status.stopped
+                ):  # A running etcd may write to its file, which is then unfit for a snapshot.
+                    self._searched_uploads[member, status.revision] = upload
                 return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
         except (Refused, Retryable) as reason:
             logger.warning("cannot search the current data for Patroni clusters: %s", reason)

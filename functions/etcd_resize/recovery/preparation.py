@@ -130,7 +130,7 @@ class DataPreparation:
             raise Refused("no instance can upload the newest data", "see docs/incidents/manual-repair.md")
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
         name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
-        upload = self.member_data.upload_database(members[newest])
+        upload = self.member_data.upload_stopped_database(members[newest], statuses[newest].revision)
         uri = self._services.restore_folder.verify_and_store_snapshot(
             self._stack.cluster, name, upload.uris, statuses[newest].version, upload.md5
         )

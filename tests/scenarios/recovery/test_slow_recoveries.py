@@ -147,6 +147,19 @@ def test_restore_that_lambda_ends_names_two_ways_out(
     assert count_writes(world) == writes
 
 
+def test_restore_of_8_gib_without_a_quorum_succeeds_with_the_advised_repetition() -> None:
+    world = create_slow_stack(3, PROFILES["8GiB"].select_steps("stop", "upload", "hash"))
+    for number in (2, 3):
+        get_host(world, number).has_crashed = True
+    world.synchronize()
+    with pytest.raises(CommandError, match="In a minute, run this again"):
+        restore(world)
+    world.clock.sleep(60)
+    restore(world)
+    assert count_writes(world) == 1
+    assert "/last-" in world.bucket.snapshots[-1]
+
+
 def test_repair_whose_upload_takes_too_long_succeeds_with_the_advised_option() -> None:
     world = create_slow_stack(3, replace(PROFILES["8GiB"].select_steps(), upload=700))
     for number in (2, 3):
