@@ -138,13 +138,17 @@ def test_forced_deletion_is_the_next_step_only_after_a_denial_and_without_instan
         "ResourceStatus": "DELETE_IN_PROGRESS",
         "ResourceStatusReason": "User Initiated",
     }
+    end = start | {
+        "ResourceStatus": "DELETE_FAILED",
+        "ResourceStatusReason": "The following resource(s) failed",
+    }
     instance = INSTANCE | {"Tags": format_tags({STACK_ID_TAG: "arn:stack/etcd-Member1-ABCDEF/1"})}
     account.responses = {
         "describe_stacks": {"Stacks": [stack | {"StackStatus": "DELETE_FAILED"}]},
         "describe_events": {},
         "describe_key": {"KeyMetadata": {"KeyState": "Enabled"}},
         "describe_stack_events": {
-            "StackEvents": [stack | event | {"Timestamp": NOW} for event in (key, start)]
+            "StackEvents": [stack | event | {"Timestamp": NOW} for event in (end, key, start)]
         },
         "describe_instances": {"Reservations": [{"Instances": [instance] if has_instance else []}]},
         "list_stack_resources": {"StackResourceSummaries": [key]},
