@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socketserver
 import subprocess
 import threading
@@ -101,6 +102,12 @@ class FakeInstance:
         path = self.folder.parent / "bin" / name
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
+
+    def fail_command(self, name: str, arguments: str = "*") -> None:
+        """Make a command fail if its arguments match a shell pattern. Its other calls work as before."""
+        stub = self.folder.parent / "bin" / name
+        otherwise = stub.read_text() if stub.exists() else f'exec {shutil.which(name)} "$@"'
+        self.stub_command(name, f"case $* in {arguments}) exit 1 ;; esac\n{otherwise}")
 
     def run(self, *command: str, stdin: str = "") -> str:
         process = subprocess.run(

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance import agent
-from tests.support.fakes.instance import JOIN_COMMAND, FakeInstance
+from tests.support.fakes.instance import BUCKET_URL, JOIN_COMMAND, FakeInstance
 
 OLD_JOIN_COMMAND = JOIN_COMMAND.format("existing")
 RESTORE_COMMAND = agent.build_join_command(
@@ -74,13 +74,18 @@ def test_resume_does_not_restart_a_running_member(member: FakeInstance) -> None:
     assert member.list_unit_changes() == []
 
 
-def test_resume_brings_back_the_data_that_an_interrupted_restore_has_moved_aside(
-    member: FakeInstance,
-) -> None:
+def interrupt_restore(member: FakeInstance) -> None:
+    """Leave the files of a restore that has lost the power after it has replaced the member's data."""
     run_command(member, agent.build_stop_command())
     (member.folder / "join.restoring").write_text(RESTORE_COMMAND)
     (member.data / "member").rename(f"{member.data}.left")
     create_data_directory(member.data / "member", "new")
+
+
+def test_resume_brings_back_the_data_that_an_interrupted_restore_has_moved_aside(
+    member: FakeInstance,
+) -> None:
+    interrupt_restore(member)
     run_command(member, agent.build_resume_command())
     assert (read_database(member), (member.folder / "join").read_text()) == ("old", OLD_JOIN_COMMAND)
 
@@ -125,3 +130,37 @@ def test_drained_member_starts_again_unless_it_was_removed(
     member.set_log(log)
     run_command(member, agent.build_graceful_shutdown_command())
     assert member.list_unit_changes().count(START_CALL) == restarts
+
+
+@pytest.mark.parametrize(
+    "command", [RESTORE_COMMAND, agent.build_resume_command()], ids=["restore", "resume"]
+)
+def test_etcd_stays_stopped_if_its_own_data_cannot_be_moved_back(member: FakeInstance, command: str) -> None:
+    interrupt_restore(member)
+    member.fail_command("mv", "*/data.left?*")
+    response_and_status = run_command(member, command) + run_command(member, "")
+    assert "the member's own data cannot be moved back" in response_and_status
+    assert Path(f"{member.data}.left/snap/db").read_text() == "old"
+    assert START_CALL not in member.list_unit_changes()
+
+
+@pytest.mark.parametrize("file", ["join.restoring", "join"])
+def test_restore_that_cannot_store_its_progress_fails_and_can_be_undone(
+    member: FakeInstance, file: str
+) -> None:
+    run_command(member, agent.build_stop_command())
+    member.fail_command("mv", f"join.restoring*{file}")
+    run_command(member, RESTORE_COMMAND)
+    assert "cannot restore data: the disk is full or read-only" in run_command(member, "")
+    assert START_CALL not in member.list_unit_changes()
+    run_command(member, agent.build_resume_command())
+    assert (read_database(member), (member.folder / "join").read_text()) == ("old", OLD_JOIN_COMMAND)
+
+
+def test_snapshot_with_another_checksum_is_not_restored(member: FakeInstance) -> None:
+    member.stub_command("curl", 'until [ "$1" = -o ]; do shift; done; printf truncated >"$2"')
+    run_command(member, agent.build_stop_command())
+    run_command(member, RESTORE_COMMAND.replace(agent.OWN_DATA_SOURCE, f"{BUCKET_URL}snapshot.db {'0' * 64}"))
+    assert "cannot restore snapshot.db: its sha256 is" in run_command(member, "")
+    assert read_database(member) == "old"
+    assert START_CALL not in member.list_unit_changes()

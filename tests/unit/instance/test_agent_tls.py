@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import gzip
 import shutil
 import subprocess
@@ -332,3 +333,30 @@ def test_revocation_is_not_dropped_silently_if_openssl_fails(member: Member) -> 
     )
     with pytest.raises(Retryable, match="the number of the revocation list cannot be read"):
         member.send(member.certificate + member.build_crl(a2=NOW + 2 * YEAR_SECONDS))
+
+
+def test_command_of_another_protocol_version_is_refused(member: Member) -> None:
+    challenge = AgentClient().request_challenge(IDENTITY)
+    message = f"ETCD_RESIZE_PROTOCOL=3\nRECIPIENT={IDENTITY.address}\nCHALLENGE={challenge}\nREST\n"
+    signature = base64.b64encode(pki.sign_message(member.authority.key, message.encode())).decode()
+    with pytest.raises(Retryable, match="refused: the agent speaks only version 2 of the protocol"):
+        AgentClient().send_command(IDENTITY, f"SIGNATURE={signature}\n{message}")
+    assert member.instance.list_unit_changes() == []
+
+
+@pytest.mark.parametrize(
+    ("program", "arguments", "reason"),
+    [
+        ("mv", "*revoked.crl", "the disk is full or read-only"),
+        ("sync", ".", "the disk is full or read-only"),
+        ("systemctl", "restart*", "etcd did not start with the new certificate authorities"),
+    ],
+)
+def test_certificates_are_not_accepted_unless_they_are_durable_and_in_use(
+    member: Member, program: str, arguments: str, reason: str
+) -> None:
+    member.instance.fail_command(program, arguments)
+    authorities = member.authority.certificate.replace("CERTIFICATE", "AUTHORITY")
+    with pytest.raises(Retryable, match=f"refused: {reason}"):
+        member.send(member.certificate + member.build_crl(a=7.0) + authorities)
+    assert member.instance.list_unit_changes() == []

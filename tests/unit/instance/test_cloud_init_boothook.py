@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -12,9 +13,10 @@ import pytest
 from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.instance.cloud_init import render
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.membership import PEER_PORT, Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
 from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, SETTINGS
+from tests.support.processes.addresses import TESTS_NETWORK
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
 
@@ -310,6 +312,44 @@ def test_user_unit_may_run_etcd_with_custom_command(
     assert instance.run_check_script() == sentence
     over = instance.prepare_path("/etc/systemd/system/etcd.service.d/97-etcd-resize.conf")
     assert over.exists() == program.endswith("/etcd")
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "problem"),
+    [
+        ("/bin/systemctl", "#!/bin/sh\necho masked", "etcd.service is masked"),
+        ("/etc/systemd/system/store.service", "Conflicts=etcd.service", "its start would stop the member"),
+        (
+            "/etc/systemd/system/multi-user.target.wants/second.service",
+            "ExecStart=/usr/bin/etcd --listen-peer-urls http://10.0.0.2:2380",
+            "second.service starts a second etcd on port 2380",
+        ),
+        (DEFAULTS_FILE, "ETCD_DATA_DIR=/dev", "and not in /dev: mount your volume there"),
+        ("/var/log/cloud-init.log", "[WARNING]: Failed loading yaml", "cannot use a part of BaseUserData"),
+    ],
+    ids=["masked unit", "conflicting unit", "second etcd", "unused volume", "skipped document"],
+)
+def test_configuration_that_would_break_the_member_prevents_join(
+    instance: FakeBoothookInstance, path: str, text: str, problem: str
+) -> None:
+    instance.prepare_path(path).write_text(f"{text}\n")
+    assert problem in instance.run_check_script()
+
+
+def test_program_on_a_port_of_etcd_prevents_join(instance: FakeBoothookInstance) -> None:
+    address = f"{TESTS_NETWORK}.255.254"
+    instance.boot(replace(SPEC, identity=replace(SPEC.identity, address=address)), "i-2")
+    with socket.create_server((address, PEER_PORT)):
+        assert "uses port 2380, which the member needs" in instance.run_check_script()
+
+
+def test_check_does_not_pass_if_it_cannot_read_or_write_its_own_files(instance: FakeBoothookInstance) -> None:
+    refused_options = f"{INSTANCE_CONFIG_DIR}/refused"
+    drop_in = "/etc/systemd/system/etcd.service.d/97-etcd-resize.conf"
+    instance.prepare_path(refused_options).unlink()
+    instance.prepare_path(drop_in).mkdir()
+    instance.prepare_path("command").write_text("{ path=/opt/etcd ; argv[]=/opt/etcd ; }\n")
+    assert instance.run_check_script() == f"cannot install {drop_in}; cannot read {refused_options}"
 
 
 def test_lenient_document_may_keep_ignored_options(instance: FakeBoothookInstance) -> None:
