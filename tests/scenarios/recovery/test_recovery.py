@@ -381,6 +381,29 @@ def test_stack_without_data_and_snapshots_can_be_deleted() -> None:
     world.send_cluster_event(world.member_entries, action="Delete")
 
 
+@pytest.mark.parametrize("can_resume", [True, False], ids=["current agent", "agent of release 0.5"])
+def test_repair_that_finds_no_data_ends_and_resumes_the_members_if_it_can(*, can_resume: bool) -> None:
+    """A member whose volume is only unmounted must be able to start once the volume is back."""
+    world = create_damaged_stack(1, dead=(1,))
+    machine = get_member_machine(world, 1)
+    machine.has_data = False
+    if not can_resume:
+        machine.upload = None
+    assert request_recovery(world) == {"NoData": ""}
+    assert world.etcd.history == (["rest etcd-1", "wake etcd-1"] if can_resume else ["rest etcd-1"])
+    assert not world.stack().state.recovery.unfinished
+
+
+def test_members_stay_stopped_while_the_user_is_asked_about_a_snapshot() -> None:
+    world = create_damaged_stack(1, dead=(1,))
+    get_member_machine(world, 1).has_data = False
+    world.bucket.snapshots.append(SNAPSHOT_URI)
+    add_readable_snapshot(world)
+    assert request_recovery(world) == {"NoData": SNAPSHOT_URI}
+    assert world.etcd.history == ["rest etcd-1"]
+    assert world.stack().state.recovery.unfinished
+
+
 def test_new_instances_restore_snapshot_if_no_member_has_data() -> None:
     world = create_damaged_stack(3, gone=(1, 2, 3))
     world.bucket.snapshots.append(SNAPSHOT_URI)

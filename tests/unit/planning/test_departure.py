@@ -62,6 +62,12 @@ def test_departure_that_would_cost_the_quorum_is_refused_and_is_not_advised_eith
     assert summarize(plan(conditions, own, cuts)) == (kind, False)
 
 
+def test_departure_is_refused_if_only_a_later_removal_would_cost_the_quorum() -> None:
+    conditions = "serving serving serving unseen"
+    assert summarize(plan(conditions, "2")) == ("", True)
+    assert summarize(plan(conditions, "2 3")) == ("unhealthy", False)
+
+
 def test_leader_stays_unless_a_healthy_member_can_take_over() -> None:
     """The others have a quorum afterwards, but none of them reaches a majority while five members vote."""
     conditions = "serving serving serving unseen unseen"
