@@ -94,10 +94,11 @@ def build_event(
     stack_id: str = STACK_ID,
 ) -> dict[str, Any]:
     """Build a custom resource event with a unique ResponseURL."""
+    service_properties = {"ServiceToken": FUNCTION_ARN, "ServiceTimeout": "930"}
     request: dict[str, Any] = {
         "RequestType": action,
         "ResourceType": resource,
-        "ResourceProperties": {"ServiceToken": FUNCTION_ARN, "ServiceTimeout": "930", **properties},
+        "ResourceProperties": {**service_properties, **properties},
         "StackId": stack_id,
         "RequestId": str(uuid4()),
         "LogicalResourceId": resource.removeprefix("Custom::Etcd"),
@@ -106,5 +107,5 @@ def build_event(
     if physical_id is not None:
         request["PhysicalResourceId"] = physical_id
     if old is not None:
-        request["OldResourceProperties"] = old
+        request["OldResourceProperties"] = {**service_properties, **old}
     return request
