@@ -160,7 +160,8 @@ def test_members_that_start_slowly_are_left_alone_by_healing_status_and_repair(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     begin, world = time.time(), new_world(playground, "loads")
-    world.resize(3, HealAfterMinutes="5")
+    world.resize(3)
+    world.update_stack_with_new_service_role(HealAfterMinutes="5")
     desk = DocShell(world, tmp_path / "desk")
     with world.connect() as gateway:  # With this much data, a start may take about four minutes.
         view = gateway.observe_cluster()
