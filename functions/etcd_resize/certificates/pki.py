@@ -14,7 +14,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from itertools import takewhile
 from typing import TYPE_CHECKING, cast
 
 from cryptography import x509
@@ -141,7 +140,7 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
     bundle.sort(key=lambda candidate: (candidate == signer, _rank_by_expiry(candidate)), reverse=True)
     encoded_bundle = "".join(map(_encode_certificate_pem, bundle))
     revoked = parse_revoked_serials(crl, encoded_bundle)
-    intermediates = takewhile(lambda ca: ca.issuer != ca.subject, _list_chain(signer, bundle))
+    intermediates = (ca for ca in _list_chain(signer, bundle) if ca.issuer != ca.subject)
     # etcd compares each presented certificate with the list by serial number alone, whichever CA has issued it.
     chain = (ca for ca in intermediates if f"{ca.serial_number:x}" not in revoked)
     return CaKeyPair(
@@ -207,6 +206,8 @@ def _list_chain(first: x509.Certificate, bundle: Sequence[x509.Certificate]) -> 
     current: x509.Certificate | None = first
     while current and current not in chain:
         chain.append(current)
+        if current.issuer == current.subject:
+            break  # The signature of a root proves nothing, and may use an unsupported algorithm.
         current = next((issuer for issuer in bundle if _has_signed(issuer, chain[-1])), None)
     return chain
 
