@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import re
 import signal
 import urllib.request
@@ -71,13 +72,34 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.timeout(SLOW_TEST_TIMEOUT_SECONDS))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let each worker import the test files in its own fixed order, so that it can reuse the others' bytecode.
+
+    In a fresh clone, all workers would otherwise compile the same file at the same time.
+    """
+    report = yield
+    if isinstance(collector, pytest.Directory) and (worker := os.environ.get("PYTEST_XDIST_WORKER")):
+        random.Random(worker).shuffle(report.result)  # noqa: S311 - The order is no secret.
+    return report
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slowest tests first, so that the last worker does not finish long after the others."""
-    items.sort(
-        key=lambda item: [*FOLDERS_SLOWEST_FIRST, _get_test_folder(item.nodeid)].index(
-            _get_test_folder(item.nodeid)
-        )
-    )
+    """Run the slowest folders first, so that the last worker does not finish long after the others.
+
+    The remaining files run in the order of their names, whatever their folder is. The tests that mostly wait for etcd
+    then overlap with those that keep a processor busy.
+    """
+
+    def get_position(item: pytest.Item) -> tuple[int, str, Path]:
+        if folder := _get_test_folder(item.nodeid):
+            return FOLDERS_SLOWEST_FIRST.index(folder), "", item.path
+        return len(FOLDERS_SLOWEST_FIRST), item.path.name, item.path
+
+    items.sort(key=get_position)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -10,6 +10,7 @@ import pytest
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import Step
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery import phases  # noqa: F401 - It defines the steps of a recovery.
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 SAMPLE_VALUES = {
