@@ -49,6 +49,6 @@ def print_notes_and_terminate(signal_number: int, _frame: object) -> None:
     signal.signal(signal_number, signal.SIG_DFL)
     try:
         for note in _active_notes:
-            print(note, file=sys.stderr, flush=True)
+            print(note, file=sys.stderr)
     finally:
         signal.raise_signal(signal_number)

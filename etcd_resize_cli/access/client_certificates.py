@@ -268,14 +268,14 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     if unfinished := response["Unfinished"]:
         retry_hint = "\nNo member was restarted: after that, run this command again." * disconnect
         raise CommandError(f"{outcome}, but {'. Also, '.join(unfinished)}{retry_hint}")
-    print(f"{outcome}, and all members refuse new connections with them.", flush=True)
+    print(f"{outcome}, and all members refuse new connections with them.")
     if not disconnect:
         print(
             "Open connections stay. To close them, run"
             f" etcd-resize client revoke {name}{' --old' * only_old} --disconnect"
         )
         return
-    print("The members restart one at a time, which closes the connections of all clients.", flush=True)
+    print("The members restart one at a time, which closes the connections of all clients.")
     print(f"Restarted {', '.join(_restart_members_with_progress(application, console))}.")
 
 

@@ -178,7 +178,7 @@ def _warn_if_no_administrator(account: Account, stack: Stack, listing: operation
             certificates = Application(account, stack, "").list_certificates()
             administrators -= {certificate.name for certificate in certificates if certificate.kubernetes}
     if not administrators:
-        print(NO_ADMINISTRATOR_WARNING, file=sys.stderr, flush=True)
+        print(NO_ADMINISTRATOR_WARNING, file=sys.stderr)
 
 
 def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str:

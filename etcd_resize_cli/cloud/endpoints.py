@@ -17,7 +17,7 @@ def get_endpoints_and_warn_about_addresses(stack: Stack) -> str:
     """Return the stack's client URLs, separated by commas. Warn on stderr if any of them has an IP address."""
     endpoints = stack.get_output("ClientEndpoints")
     if warning := describe_address_endpoints(endpoints, stack.outputs.get("Domain", "")):
-        print(f"Warning: {warning}", file=sys.stderr, flush=True)
+        print(f"Warning: {warning}", file=sys.stderr)
     return endpoints
 
 

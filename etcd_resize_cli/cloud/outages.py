@@ -46,7 +46,6 @@ class _Outage:
             print(
                 f"Retrying for up to {self._timeout_seconds:.0f} s, because a call to AWS has failed: {error}",
                 file=sys.stderr,
-                flush=True,
             )
         return True
 

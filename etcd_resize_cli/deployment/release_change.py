@@ -25,7 +25,7 @@ def announce_release_change(account: Account, name: str) -> None:
         and stack.parameters.has_size
         and (change := find_release_change(account, stack))
     ):
-        print(_describe_release_change(name, *change), file=sys.stderr, flush=True)
+        print(_describe_release_change(name, *change), file=sys.stderr)
 
 
 def find_release_change(account: Account, stack: Stack) -> tuple[str, str] | None:

@@ -145,7 +145,7 @@ def print_clusters_and_check_all_healthy(
     ):
         rows += batch
         if batch and not as_json:
-            print(*table.render_rows(batch, names), sep="\n", flush=True)
+            print(*table.render_rows(batch, names), sep="\n")
     if as_json:
         print(json.dumps([*map(to_dict, sorted(rows))], indent=2))
     elif not rows and not region_errors:

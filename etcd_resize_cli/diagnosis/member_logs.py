@@ -138,7 +138,6 @@ def _print_log(title: str, lines: Sequence[str], since: datetime | None) -> None
     print(f"{title}:" if recent_lines else f"{title}: nothing was logged in this period.", file=sys.stderr)
     for line in recent_lines:
         print(escape_output(line))
-    sys.stdout.flush()  # Keep the titles and the lines in order if both streams go to the same file.
 
 
 def drop_lines_before(lines: Sequence[str], since: datetime) -> Sequence[str]:

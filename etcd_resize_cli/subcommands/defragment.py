@@ -39,7 +39,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
     if warning:
-        print(f"Warning: {warning}", file=sys.stderr, flush=True)
+        print(f"Warning: {warning}", file=sys.stderr)
     if arguments.compact:
         print(COMPACTION_NOTICE)
         if not arguments.yes:
@@ -51,9 +51,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         response.pop("Warning", None)
     print_function_response(response)
     if _is_database_full(account, stack):
-        print(
-            "Warning: the alarm NOSPACE remains, so clients still cannot write.", file=sys.stderr, flush=True
-        )
+        print("Warning: the alarm NOSPACE remains, so clients still cannot write.", file=sys.stderr)
         advice = fetch_advice(
             account,
             name,
