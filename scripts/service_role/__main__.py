@@ -223,17 +223,22 @@ def render_playground_permissions(templates: Mapping[str, Any]) -> str:
     example_resources = {
         resource.name: resource for template in examples for resource in iter_template_resources(template)
     }
-    return (
-        json.dumps(
-            group_permissions_by_type(
-                collect_required_permissions(
-                    [*build_template_scopes(templates), Scope(example_resources, {})]
-                )
-            ),
-            indent=1,
-        )
-        + "\n"
+    entries = group_permissions_by_type(
+        collect_required_permissions([*build_template_scopes(templates), Scope(example_resources, {})])
     )
+    for resource_type, entry in entries.items():
+        if names := _list_create_only_properties(resource_type):
+            entry["create_only_properties"] = names
+    return json.dumps(entries, indent=1) + "\n"
+
+
+def _list_create_only_properties(resource_type: str) -> list[str]:
+    """Return the top-level properties whose change makes CloudFormation replace a resource of this type."""
+    if resource_type not in PROVIDER_SCHEMA_MANAGER.get_resource_types(SCHEMA_REGION):
+        return []
+    pointers = get_resource_schema(resource_type).get("createOnlyProperties", ())
+    names = (pointer.removeprefix("/properties/") for pointer in pointers)
+    return sorted(name for name in names if "/" not in name)
 
 
 def supports_resource_restriction(action: str) -> bool:

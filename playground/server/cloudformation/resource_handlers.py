@@ -21,6 +21,7 @@ from urllib.parse import urlparse
 from playground.server import internals
 from playground.server.cloudformation.graph import CancellationToken
 from playground.server.cloudformation.stack import STACK_TYPE, Stack
+from playground.server.iam.service_roles import requires_replacement
 from playground.server.internals import Record
 
 BLOCKING_TYPES = frozenset(
@@ -377,8 +378,14 @@ class AuthorizingHandler(ResourceHandler):
         return self._handler.create(request)
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
-        """Update the resource, or raise Failed if the credentials do not allow it."""
-        self._authorize(request, "update", old["PhysicalResourceId"], old_properties)
+        """Update the resource, or raise Failed if the credentials do not allow it.
+
+        A replacement creates a new resource, so it needs the permissions of a creation instead.
+        """
+        if requires_replacement(request.type, old_properties, request.properties):
+            self._authorize(request, "create", "")
+        else:
+            self._authorize(request, "update", old["PhysicalResourceId"], old_properties)
         return self._handler.update(request, old, old_properties)
 
     def delete(self, request: ResourceRequest, physical: str) -> None:

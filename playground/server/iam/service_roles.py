@@ -88,6 +88,14 @@ def authorize_request_and_record_session_expiry(
     return internals.handlers._error("ValidationError", f"AccessDenied. {message}")
 
 
+def requires_replacement(resource_type: str, old_properties: Record, new_properties: Record) -> bool:
+    """Return whether an update creates a new resource. ministack predicts that for only some resource types."""
+    create_only = REQUIRED_PERMISSIONS.get(resource_type, {}).get("create_only_properties", ())
+    if any(old_properties.get(name) != new_properties.get(name) for name in create_only):
+        return True
+    return bool(internals.replacing_change(resource_type, old_properties, new_properties))
+
+
 def find_resource_permission_error(
     stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
 ) -> str:

@@ -1,0 +1,67 @@
+"""Test which permissions the playground requires of a service role when an update replaces a resource."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from playground.client.local import Playground
+
+pytestmark = [pytest.mark.ci, pytest.mark.stack]
+
+TRUST_STATEMENT = {
+    "Effect": "Allow",
+    "Principal": {"Service": "cloudformation.amazonaws.com"},
+    "Action": "sts:AssumeRole",
+}
+LOG_GROUP_TYPE = "AWS::Logs::LogGroup"
+
+
+class SingleResourceStack:
+    """A stack with one resource, whose service role may do anything that the test does not deny."""
+
+    def __init__(self, playground: Playground, name: str, resource_type: str, **properties: Any) -> None:
+        self._playground, self._name = playground, name
+        self._resource_type, self._properties = resource_type, properties
+        self._iam, self._cloudformation = playground.client("iam"), playground.client("cloudformation")
+        trust_policy = json.dumps({"Statement": [TRUST_STATEMENT]})
+        role = self._iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust_policy)["Role"]
+        self.put_policy("Allow", "*")
+        self._cloudformation.create_stack(
+            StackName=name, TemplateBody=self._render_template(), RoleARN=role["Arn"]
+        )
+        assert playground.wait_for_stack_operation(name) == "CREATE_COMPLETE"
+
+    def put_policy(self, effect: str, action: str, resource: str = "*") -> None:
+        """Replace the role's statement that has this effect."""
+        policy = json.dumps({"Statement": [{"Effect": effect, "Action": action, "Resource": resource}]})
+        self._iam.put_role_policy(RoleName=self._name, PolicyName=effect, PolicyDocument=policy)
+
+    def update(self, **changes: Any) -> str:
+        """Deploy the initial properties with these changes, and return the stack's status."""
+        self._cloudformation.update_stack(StackName=self._name, TemplateBody=self._render_template(**changes))
+        return self._playground.wait_for_stack_operation(self._name)
+
+    def _render_template(self, **changes: Any) -> str:
+        resource = {"Type": self._resource_type, "Properties": self._properties | changes}
+        return json.dumps({"Resources": {"Resource": resource}})
+
+
+def test_replacement_needs_the_permission_to_create_the_new_resource(playground: Playground) -> None:
+    stack = SingleResourceStack(playground, "renamed", LOG_GROUP_TYPE, LogGroupName="renamed-old")
+    stack.put_policy("Deny", "logs:CreateLogGroup", "*renamed-denied")
+    assert stack.update(LogGroupName="renamed-denied") == "UPDATE_ROLLBACK_COMPLETE"
+    groups = playground.client("logs").describe_log_groups(logGroupNamePrefix="renamed-")["logGroups"]
+    assert [group["logGroupName"] for group in groups] == ["renamed-old"]
+    assert stack.update(LogGroupName="renamed-allowed") == "UPDATE_COMPLETE"
+
+
+def test_update_in_place_and_replacement_need_only_their_own_permissions(playground: Playground) -> None:
+    stack = SingleResourceStack(playground, "retention", LOG_GROUP_TYPE, LogGroupName="retention-old")
+    stack.put_policy("Deny", "logs:CreateLogGroup")
+    assert stack.update(RetentionInDays=7) == "UPDATE_COMPLETE"
+    stack.put_policy("Deny", "logs:DeleteRetentionPolicy")
+    assert stack.update() == "UPDATE_ROLLBACK_COMPLETE"
+    assert stack.update(LogGroupName="retention-new") == "UPDATE_COMPLETE"
