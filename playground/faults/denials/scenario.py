@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from itertools import takewhile
 
+from playground.client.advice import NEXT_COMMAND_PATTERN
 from playground.faults.denials.cases import SERVICE_ROLE_CALLER, DenialCase, Phase, generate_cases
 from playground.faults.denials.lifecycle import SIZE_BY_PHASE, Lifecycle
-from playground.faults.histories.advice import NEXT_COMMAND_PATTERN, follow_advice
+from playground.faults.histories.advice import follow_advice
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
 

@@ -1,4 +1,4 @@
-"""Follow the advice of ``etcd-resize status``, as an operator who knows nothing else would."""
+"""Check that the advice of ``etcd-resize status`` makes the stack of a history fine."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import re
 import time
 from collections.abc import Callable
 
+from playground.client import advice
 from playground.faults.checks import SETTLE_TIMEOUT_SECONDS
 from playground.faults.world import FaultWorld
 from playground.host import tools
 
 MAX_COMMANDS = 4
 """How many advised commands may be needed until the stack is fine."""
-NEXT_COMMAND_PATTERN = re.compile(r"^Next: (.+)$", re.MULTILINE)
 VERSION_ARGUMENT_PATTERN = re.compile(
     rf"(?<=[ =])(?:{'|'.join(map(re.escape, tools.SUPPORTED_ETCD_VERSIONS))})(?= |$)"
 )
@@ -25,24 +25,27 @@ def follow_advice(world: FaultWorld, log: Callable[[str], None]) -> None:
     Nothing is added to a command but the checksum of the playground's archive of etcd. A question is answered with
     the stack's name. ``log`` receives each command.
     """
-    command_count = 0
-    while True:
-        is_fine, advice, output = _wait_for_verdict(world)
-        if is_fine:
-            return
-        if not advice:
-            world.problems.append(f"the stack is not fine, and status advises no command:\n{output}")
-            return
-        command_count += len(advice.split(" && "))
-        if command_count > MAX_COMMANDS:
-            world.problems.append(f"{MAX_COMMANDS} advised commands do not make the stack fine:\n{output}")
-            return
+
+    def run_line(line: str) -> str:
         result = world.run_shell_line(
             VERSION_ARGUMENT_PATTERN.sub(
-                lambda version: world.playground.format_etcd_version_parameter(version[0]), advice
+                lambda version: world.playground.format_etcd_version_parameter(version[0]), line
             )
         )
-        log(f"Next: {advice} (exit status {result.returncode})")
+        log(f"Next: {line} (exit status {result.returncode})")
+        return result.stdout
+
+    try:
+        followed, output = advice.follow_advice(lambda: _wait_for_verdict(world), run_line, MAX_COMMANDS)
+    except advice.EndlessAdviceError as error:
+        world.problems.append(str(error))
+        return
+    if f"{world.stack} is fine: " not in output:
+        world.problems.append(f"the stack is not fine, and status advises no command:\n{output}")
+    elif sum(len(step.line.split(" && ")) for step in followed) > MAX_COMMANDS:
+        world.problems.append(
+            f"{MAX_COMMANDS} advised commands do not make the stack fine:\n{followed[-1].status}"
+        )
 
 
 def _warns_only_of_size(world: FaultWorld) -> bool:
@@ -52,18 +55,14 @@ def _warns_only_of_size(world: FaultWorld) -> bool:
     return [finding["kind"] for finding in findings if finding["severity"] != "notice"] == ["zone"]
 
 
-def _wait_for_verdict(world: FaultWorld) -> tuple[bool, str, str]:
-    """Run ``status``, and return whether the stack is fine, the advised command, and the whole output.
+def _wait_for_verdict(world: FaultWorld) -> str:
+    """Run ``status``, and return its output.
 
-    While it is neither fine nor has advice, it gets some time to settle, as it needs for an election.
+    While the stack is neither fine nor has advice, it gets some time to settle, as it needs for an election.
     """
     deadline = time.monotonic() + SETTLE_TIMEOUT_SECONDS
     while True:
-        status = world.run_shell_line(f"etcd-resize --stack {world.stack} status")
-        advice = "".join(NEXT_COMMAND_PATTERN.findall(status.stdout))
-        is_fine = not advice and (
-            f"{world.stack} is fine: " in status.stdout
-            or (status.returncode == 0 and _warns_only_of_size(world))
-        )
-        if is_fine or advice or time.monotonic() > deadline:
-            return is_fine, advice, status.stdout
+        output = world.run_shell_line(f"etcd-resize --stack {world.stack} status").stdout
+        has_advice = advice.NEXT_COMMAND_PATTERN.search(output) or advice.WAIT_COMMAND_PATTERN.search(output)
+        if has_advice or f"{world.stack} is fine: " in output or time.monotonic() > deadline:
+            return output

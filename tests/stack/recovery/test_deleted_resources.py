@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from playground.client import advice
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -23,15 +24,13 @@ NewWorld = Callable[[Playground, str], World]
 
 def follow_advice(desk: DocShell, max_commands: int = 5) -> list[str]:
     """Run the commands that ``status`` suggests, and return its outputs from while the cluster was not fine."""
-    statuses, printed = list[str](), ""
-    while command := re.search(
-        r"^Next: (.+)$", status := desk.run_commands(["etcd-resize status || true"]), re.MULTILINE
-    ):
-        statuses.append(status)
-        assert len(statuses) <= max_commands, printed + status
-        printed = desk.run_commands([f"{command[1]} || true"], answers=3 * f"{status.split()[0]}\n")
-    assert " is fine: " in status, printed + status
-    return [status for status in statuses if " is fine: " not in status]
+    followed, status = advice.follow_advice(
+        lambda: desk.run_commands(["etcd-resize status || true"]),
+        lambda line: desk.run_commands([f"{line} || true"], answers=3 * f"{desk._world.stack}\n"),
+        max_commands,
+    )
+    assert " is fine: " in status, status
+    return [step.status for step in followed if " is fine: " not in step.status]
 
 
 def run_etcdctl(desk: DocShell, arguments: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import re
 import ssl
 import urllib.request
 from collections.abc import Callable
@@ -14,6 +13,7 @@ import pytest
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
+from playground.client import advice
 from playground.client.local import Playground
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -136,19 +136,18 @@ def follow_advice(world: World, folder: Path) -> tuple[str, list[str]]:
 
     Only the checksum of the playground's archive is added to the commands.
     """
-    desk, commands = DocShell(world, folder), list[str]()
-    first_output = output = desk.run_commands(["! etcd-resize status"])
-    while match := re.search(r"^Next: (.+)$", output, re.MULTILINE):
-        commands.append(match[1].replace(f" --stack {world.stack}", ""))
-        assert len(commands) <= MAX_COMMANDS, output
-        command = match[1].replace(NEW_VERSION, world.playground.format_etcd_version_parameter(NEW_VERSION))
-        desk.run_commands([command], answers=f"{world.stack}\n")
-        output = desk.run_commands(["etcd-resize status || true"])
+    desk, version = DocShell(world, folder), world.playground.format_etcd_version_parameter(NEW_VERSION)
+    first_output = desk.run_commands(["! etcd-resize status"])
+    followed, output = advice.follow_advice(
+        lambda: desk.run_commands(["etcd-resize status || true"]),
+        lambda line: desk.run_commands([line.replace(NEW_VERSION, version)], answers=f"{world.stack}\n"),
+        MAX_COMMANDS,
+    )
     assert output.startswith(f"{world.stack} is fine: 3 of 3 members are healthy."), output
     voters = {host for voter in world.wait_for_healthy_voters(3).voters for host in voter.hosts}
     assert {machine.address for machine in world.machines} == voters
     assert resolve_endpoint_addresses(world.playground, world.stack) == voters
-    return first_output, commands
+    return first_output, [step.line.replace(f" --stack {world.stack}", "") for step in followed]
 
 
 @pytest.mark.long

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 from etcd_resize.errors import EtcdResizeError
+from playground.client import advice
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -64,20 +64,15 @@ class OnCallSession:
     def run_status(self) -> str:
         return self.desk.run_commands(["etcd-resize status || true"])
 
-    def get_next_command(self) -> str:
-        """Return the command that ``status`` suggests, or an empty string if it suggests none."""
-        match = re.search(r"^Next: (.+)$", self.run_status(), re.MULTILINE)
-        return match[1] if match else ""
-
     def follow_advice(self, answers: str = MAX_REPAIR_COMMANDS * "night\n") -> list[str]:
         """Run the commands that ``status`` suggests until it suggests none, and return them."""
-        commands, printed = list[str](), ""
-        while command := self.get_next_command():
-            commands.append(command.replace(" --stack night", ""))
-            assert len(commands) <= MAX_REPAIR_COMMANDS, printed
-            # The command asks for the stack's name, and exits with status 1 if more work remains.
-            printed = self.desk.run_commands([f"{command} || true"], answers=answers)
-        return commands
+        # A command asks for the stack's name, and exits with status 1 if more work remains.
+        followed, _ = advice.follow_advice(
+            self.run_status,
+            lambda line: self.desk.run_commands([f"{line} || true"], answers=answers),
+            MAX_REPAIR_COMMANDS,
+        )
+        return [step.line.replace(" --stack night", "") for step in followed]
 
 
 def fill_database(night: OnCallSession, key_count: int = 1000) -> None:
