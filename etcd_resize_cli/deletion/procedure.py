@@ -18,6 +18,7 @@ from etcd_resize.planning.deletion import find_threat_to_foreign_voters
 from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.resource_inventory import list_resources
 from etcd_resize_cli.cloud.retained_resources import build_retain_option
 from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -268,11 +269,12 @@ class _Deletion:
         account, stack = self._account, self._stack
         if self._status != StackStatus.DELETE_FAILED:
             return False
+        # The inventory is of no use here, because it is empty for a stack whose creation has failed.
         return self._force or not (
             members.list_owned_instance_ids(account, stack)
             or (
                 stack.parameters.existing_endpoints
-                and "Cluster" in last_snapshot.list_remaining_resources(account, stack)
+                and any(resource.logical_id == "Cluster" for resource in list_resources(account, stack.id))
             )
         )
 
