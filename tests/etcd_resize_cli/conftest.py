@@ -1,4 +1,4 @@
-"""Provide fixtures that remove the service role and the account limits, unless a test sets them up."""
+"""Provide the fake account, and speed up the fake stacks."""
 
 from __future__ import annotations
 
@@ -6,22 +6,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.deployment import preflight, service_roles
-from etcd_resize_cli.diagnosis import outdated_role
+from etcd_resize_cli.cloud import denials
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.speedups import speed_up_fake_stacks
 
 
-@pytest.fixture(autouse=True)
-def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (roles, service_roles, outdated_role):
-        monkeypatch.setattr(module, "find_service_role", lambda *_: None)
-
-
-@pytest.fixture(autouse=True)
-def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Skip the preflight checks, which test_quota.py and tests/stack/deployment/test_new_account.py cover."""
-    monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])
+@pytest.fixture
+def account() -> Iterator[FakeAccount]:
+    """Yield an empty account. The edges are replaced throughout the test, so it can also call a single procedure."""
+    account = FakeAccount()
+    with account.replace_edges():
+        yield account
 
 
 @pytest.fixture(autouse=True)
@@ -29,3 +24,9 @@ def fast_fake_stacks() -> Iterator[None]:
     """Speed up the tests that create fake stacks, in the same way as in tests/unit."""
     with speed_up_fake_stacks():
         yield
+
+
+@pytest.fixture(autouse=True)
+def _forget_skipped_steps() -> None:
+    """Keep the warnings of an earlier test from appearing in a test that calls a procedure without ``main``."""
+    denials.reset()

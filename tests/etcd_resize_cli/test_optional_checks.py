@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from unittest.mock import MagicMock, Mock
 
@@ -21,7 +22,8 @@ from etcd_resize_cli.deletion import last_snapshot
 from etcd_resize_cli.deployment import upgrade_checks
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.subcommands import defragment, resize, snapshot, stack_changes
-from tests.support.fakes.account import FakeAccount
+from tests.support.account.clusters import create_account
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.recovery_steps import count_writes, create_stack
 from tests.support.fakes.simulated_recovery import SimulatedOperations
 
@@ -44,7 +46,6 @@ REQUIRED_BY_STATUS = {"describe_stacks", "get_template_summary"}
 @pytest.fixture(autouse=True)
 def _without_delays_and_earlier_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invocations, "READ_RETRY_DELAYS_SECONDS", (0, 0))
-    monkeypatch.setattr("tests.support.fakes.account.LATENCY_SECONDS", 0)
     denials.reset()
 
 
@@ -58,7 +59,7 @@ def read_output(capsys: pytest.CaptureFixture[str]) -> str:
 def test_status_reports_each_failed_call_as_unknown(
     error: Exception, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    account, called, failing = FakeAccount("etcd"), set[str](), list[str]()
+    account, called, failing = create_account("etcd"), set[str](), list[str]()
 
     def fail(operation: str, _: object) -> None:
         called.add(operation)
@@ -71,7 +72,7 @@ def test_status_reports_each_failed_call_as_unknown(
     for operation in sorted(called - REQUIRED_BY_STATUS):
         failing[:] = [operation]
         exit_status, printed = account.run_command("status"), read_output(capsys)
-        assert f"unknown: {error}" in printed, operation
+        assert f"unknown: {error}".replace("Call", operation.title().replace("_", "")) in printed, operation
         assert "etcd-1" in printed, operation
         is_fine = operation != "invoke"
         assert (exit_status == 0, printed.startswith("etcd is fine")) == (is_fine, is_fine), operation
@@ -124,11 +125,11 @@ def test_a_restore_continues_without_the_health_report(
 
 @each_error
 def test_a_call_ends_although_its_progress_cannot_be_read(
-    error: Exception, capsys: pytest.CaptureFixture[str]
+    account: FakeAccount, error: Exception, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    account = MagicMock()
-    watcher = StackWatcher(account, STACK, create_console())
-    account.client().get_paginator.side_effect = error
+    stack = replace(STACK, id=account.cloudformation.add_stack().id)
+    watcher = StackWatcher(account.connect(), stack, create_console())
+    account.before_call = Mock(side_effect=error)
     assert watcher.run_with_progress(lambda: "done") == "done"
     assert read_output(capsys).count("unknown") == 1
 

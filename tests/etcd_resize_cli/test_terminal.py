@@ -20,7 +20,7 @@ from etcd_resize_cli.subcommands.catalog import (
     SUBCOMMANDS,
 )
 from etcd_resize_cli.terminal import wrap_text
-from tests.support.fakes.account import REPORT, FakeAccount
+from tests.support.account.clusters import REPORT, create_account
 
 COLUMNS = 80
 SENTENCE = (
@@ -117,7 +117,7 @@ def test_cell_that_does_not_fit_beside_the_first_gets_its_own_line() -> None:
 
 def test_list_fits_the_terminal() -> None:
     lines = run_on_terminal(
-        lambda: FakeAccount("etcd-of-the-order-service-in-production").run_command("list")
+        lambda: create_account("etcd-of-the-order-service-in-production").run_command("list")
     )
     assert max(map(len, lines)) <= COLUMNS
     assert {"healthy", "3.6.17", "snapshot"} <= {*" ".join(lines).split()}
@@ -155,7 +155,7 @@ def test_clusters_that_respond_one_after_the_other_form_one_table(monkeypatch: p
     monkeypatch.setattr(cluster_list, "FIRST_BATCH_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setitem(REPORT, "state", "degraded")
     names = ["billing-etcd", "etcd", "orders-etcd"]
-    header, *lines = run_on_terminal(lambda: FakeAccount(*names).run_command("list"))
+    header, *lines = run_on_terminal(lambda: create_account(*names).run_command("list"))
     assert max(map(len, [header, *lines])) <= COLUMNS
     assert {line.index("degraded") for line in lines[:3]} == {header.index("health")}
     assert sorted(line.split()[:4] for line in lines[3:]) == [

@@ -2,63 +2,42 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import yaml
 
+from etcd_resize.errors import Refused
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access.client_certificates import Application
-from etcd_resize_cli.access.secrets_manager import SecretVersion
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands import user as user_command
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.secrets_manager import SecretsManagerService
 from tests.support.fakes.described_stack import STACK
 
 
-class FakeSecretsManager:
-    """A fake Secrets Manager client that keeps its secrets in memory."""
-
-    def __init__(self) -> None:
-        self.secrets: dict[str, str] = {}
-
-    def create_secret(self, Name: str, SecretString: str, **_: str) -> None:  # noqa: N803 - boto3's names
-        self.secrets[Name] = SecretString
-
-    def get_secret_value(self, SecretId: str) -> dict[str, str]:  # noqa: N803
-        return {"VersionId": SecretVersion().next_id, "SecretString": self.secrets[SecretId]}
-
-    def delete_secret(self, SecretId: str, **_: Any) -> None:  # noqa: N803
-        del self.secrets[SecretId]
+@pytest.fixture
+def manager(account: FakeAccount) -> SecretsManagerService:
+    account.cloudformation.add_stack(outputs={**STACK.outputs})
+    return account.secretsmanager
 
 
 @pytest.fixture
-def manager(monkeypatch: pytest.MonkeyPatch) -> FakeSecretsManager:
-    created = FakeSecretsManager()
-    monkeypatch.setenv("AWS_REGION", "eu-west-1")
-    monkeypatch.setattr(user_command, "get_cluster_stack", lambda *_: STACK)
-    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account._create_client", lambda *_: created)
-    return created
-
-
-@pytest.fixture
-def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
-    """Replace the Lambda invocations, and return a list that records their events."""
+def events(account: FakeAccount) -> list[dict[str, str]]:
+    """Add the maintenance function, and return a list that records its events."""
     requests: list[dict[str, str]] = []
 
-    def invoke(_account: object, _stack: object, _name: str, event: dict[str, str]) -> dict[str, str]:
+    def invoke(event: dict[str, str]) -> dict[str, str]:
         requests.append(event)
         if event.get("user") == "taken":
-            raise CommandError("the user taken exists")
+            raise Refused("the user taken exists", remedy="")
         return {"Authentication": "disabled", "Others": ""}
 
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
+    account.lambda_.functions["etcd-etcd-upkeep"] = invoke
     return requests
 
 
 def test_user_add_prints_patroni_configuration(
-    manager: FakeSecretsManager, events: list[dict[str, str]], capsys: pytest.CaptureFixture[str]
+    manager: SecretsManagerService, events: list[dict[str, str]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["user", "add", "orders", "--prefix", "/service/orders/"]) == 0
     printed = capsys.readouterr()
@@ -77,7 +56,7 @@ def test_user_add_prints_patroni_configuration(
 
 
 def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
-    manager: FakeSecretsManager, events: list[dict[str, str]], capsys: pytest.CaptureFixture[str]
+    manager: SecretsManagerService, events: list[dict[str, str]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert (
         main(
@@ -109,19 +88,18 @@ def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
     "root_users", [[], ["root", "etcd-resize", "resizer", "k8s"], ["root", "k8s", "admin"]]
 )
 def test_missing_administrator_causes_a_warning_but_no_failure(
-    action: str, root_users: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    account: FakeAccount,
+    action: str,
+    root_users: list[str],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     users = {"orders": "/orders/", **dict.fromkeys(root_users, "everything (role root)")}
     listing = {"Authentication": "enabled", "Users": users, "Unowned": []}
     certificates = [SimpleNamespace(name=name, kubernetes=name == "k8s") for name in ("k8s", "admin")]
-    monkeypatch.setattr(
-        "etcd_resize_cli.cloud.invocations.invoke_function",
-        lambda *arguments, **_: {} if arguments[3].get("user") else listing,
-    )
+    account.lambda_.functions["etcd-etcd-upkeep"] = lambda event: {} if event.get("user") else listing
     monkeypatch.setattr(Application, "list_certificates", lambda _: certificates)
-    monkeypatch.setattr(
-        user_command, "get_cluster_stack", lambda *_: replace(STACK, parameters={"EtcdUser": "resizer"})
-    )
+    account.cloudformation.find_stack("etcd").parameters["EtcdUser"] = "resizer"
     assert main(["user", *action.split()]) == 0
     assert ("\n  etcd-resize user add NAME --root\n" in capsys.readouterr().err) == (
         "admin" not in root_users

@@ -14,6 +14,7 @@ from etcd_resize.planning.dns import RecordChanges, build_dns_records
 from etcd_resize_cli.cloud import dns_records
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.repair import workflow
+from tests.support.account.fake_account import FakeAccount
 
 DOMAIN = "etcd.internal"
 STACK = Stack("etcd", "id", "UPDATE_COMPLETE", {}, {"HostedZoneId": "Z1", "Domain": DOMAIN})
@@ -117,10 +118,10 @@ def test_records_that_no_update_would_publish_again_are_never_withdrawn() -> Non
 
 @pytest.mark.parametrize(("status", "calls"), [("UPDATE_COMPLETE", 1), ("UPDATE_IN_PROGRESS", 0)])
 def test_repair_leaves_dns_alone_if_an_update_has_begun_since_the_confirmation(
-    status: str, calls: int, monkeypatch: pytest.MonkeyPatch
+    account: FakeAccount, status: str, calls: int
 ) -> None:
-    operations = Mock()
+    operations = Mock(account=account.connect(), stack=Mock(id="etcd"))
     operations.observe_cluster().dns_changes = plan_changes([FIRST], build_report(FIRST, SECOND))
-    monkeypatch.setattr(workflow, "get_cluster_stack", lambda *_: replace(STACK, status=status))
+    account.cloudformation.add_stack(status=status, outputs={**STACK.outputs})
     workflow.RepairWorkflow(operations)._correct_dns_records()
-    assert operations.account.client().change_resource_record_sets.call_count == calls
+    assert len(account.list_requests("change_resource_record_sets")) == calls

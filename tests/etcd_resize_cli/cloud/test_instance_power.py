@@ -2,113 +2,69 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Any, cast
-
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize_cli.cloud import instance_power, power_failures
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import build_error
+from tests.support.account.services.ec2 import InstanceRecord
+
+OPERATIONS = {
+    "modify": "modify_instance_attribute",
+    "stop": "stop_instances",
+    "wait": "describe_instances",
+    "start": "start_instances",
+}
 
 
-class FakeInstancePowerClient:
-    """A fake EC2 client with one protected instance.
-
-    ``refuses`` maps an operation to the error codes with which its first calls fail.
-    """
-
-    def __init__(self, **refuses: list[str]) -> None:
-        self.protected, self.state = True, "running"
-        self.has_termination_protection = True
-        self.user_data = b"old"
-        self._pending_errors = refuses
-
-    def client(self, _: str) -> FakeInstancePowerClient:
-        return self
-
-    def _raise_pending_error(self, operation: str) -> None:
-        if codes := self._pending_errors.get(operation):
-            code = codes.pop(0)
-            status = 500 if code in {"InternalError", "InsufficientInstanceCapacity"} else 400
-            response: Any = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
-            raise ClientError(response, operation)
-
-    def describe_instance_attribute(self, **_: object) -> dict[str, Any]:
-        return {
-            "DisableApiStop": {"Value": self.protected},
-            "DisableApiTermination": {"Value": self.has_termination_protection},
-        }
-
-    def modify_instance_attribute(self, **attributes: Any) -> None:
-        self._raise_pending_error("modify")
-        if "DisableApiStop" in attributes:
-            self.protected = attributes["DisableApiStop"]["Value"]
-        else:
-            assert self.state == "stopped", "EC2 takes it only then"
-            self.user_data = attributes["UserData"]["Value"]
-
-    def stop_instances(self, **_: object) -> None:
-        self._raise_pending_error("stop")
-        assert not self.protected
-        self.state = "stopped"
-
-    def start_instances(self, **_: object) -> None:
-        self._raise_pending_error("start")
-        self.state = "running"
-
-    def get_waiter(self, _: str) -> FakeInstancePowerClient:
-        return self
-
-    def wait(self, **_: object) -> None:
-        self._raise_pending_error("wait")
+def add_instance(account: FakeAccount, **error_codes: str) -> InstanceRecord:
+    """Add a protected instance. Each keyword names a step whose first call fails with that code."""
+    for step, code in error_codes.items():
+        status = 500 if code in {"InternalError", "InsufficientInstanceCapacity"} else 400
+        account.fail_once(OPERATIONS[step], build_error(code, status=status))
+    return account.ec2.instances.setdefault("i-1", InstanceRecord())
 
 
-@pytest.fixture(autouse=True)
-def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize_cli.cloud.instance_power.time.sleep", lambda _: None)
+def test_restart_replaces_user_data_and_restores_protection(account: FakeAccount) -> None:
+    instance = add_instance(account, stop="OperationNotPermitted", start="IncorrectInstanceState")
+    instance_power.stop_and_start_instance(account.connect(), "i-1", b"new")
+    assert (instance.state, instance.has_stop_protection, instance.user_data) == ("running", True, b"new")
 
 
-def test_restart_replaces_user_data_and_restores_protection() -> None:
-    ec2 = FakeInstancePowerClient(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
-    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1", b"new")
-    assert (ec2.state, ec2.protected, ec2.user_data) == ("running", True, b"new")
-
-
-@pytest.mark.parametrize("refuses", [{"stop": ["Unauthorized"]}, {"wait": ["Unauthorized"]}])
-def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str, list[str]]) -> None:
-    ec2 = FakeInstancePowerClient(**refuses)
-    with pytest.raises(ClientError):
-        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
-    assert (ec2.state, ec2.protected) == ("running", True)
-
-
-def test_restart_restores_the_protection_that_an_interrupted_restart_left_off() -> None:
-    ec2 = FakeInstancePowerClient()
-    ec2.protected, ec2.state = False, "stopped"
-    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
-    assert (ec2.state, ec2.protected) == ("running", True)
-
-
-def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected() -> None:
-    ec2 = FakeInstancePowerClient()
-    ec2.protected = ec2.has_termination_protection = False
-    instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
-    assert (ec2.state, ec2.protected) == ("running", False)
-
-
-def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+@pytest.mark.parametrize(
+    "refuses", [{"stop": "Unauthorized"}, {"wait": "Unauthorized"}, {"wait": "InternalError"}]
+)
+def test_failed_restart_leaves_instance_running_and_protected(
+    account: FakeAccount, refuses: dict[str, str]
 ) -> None:
-    def time_out(**_: object) -> None:
-        raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
+    instance = add_instance(account, **refuses)
+    with pytest.raises(WaiterError if "wait" in refuses else ClientError):
+        instance_power.stop_and_start_instance(account.connect(), "i-1")
+    assert (instance.state, instance.has_stop_protection) == ("running", True)
 
-    ec2 = FakeInstancePowerClient()
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr(ec2, "wait", time_out)
+
+def test_restart_restores_the_protection_that_an_interrupted_restart_left_off(account: FakeAccount) -> None:
+    instance = add_instance(account)
+    instance.has_stop_protection, instance.state = False, "stopped"
+    instance_power.stop_and_start_instance(account.connect(), "i-1")
+    assert (instance.state, instance.has_stop_protection) == ("running", True)
+
+
+def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected(account: FakeAccount) -> None:
+    instance = add_instance(account)
+    instance.has_stop_protection = instance.is_protected = False
+    instance_power.stop_and_start_instance(account.connect(), "i-1")
+    assert (instance.state, instance.has_stop_protection) == ("running", False)
+
+
+def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(account: FakeAccount) -> None:
+
+    instance = add_instance(account)
+    account.responses["stop_instances"] = lambda _: instance.set_state("stopping")
     with pytest.raises(CommandError, match="availability zone may have failed"):
-        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
+        instance_power.stop_and_start_instance(account.connect(), "i-1")
     assert power_failures.read("i-1")
 
 
@@ -117,17 +73,20 @@ def test_an_instance_that_hangs_while_stopping_is_reported_and_remembered(
     [
         ("modify", "InternalError", "stop", "running"),
         ("stop", "InternalError", "stop", "running"),
-        ("wait", "InternalError", "stop", "running"),
         ("start", "InsufficientInstanceCapacity", "start", "stopped"),
     ],
 )
 def test_a_restart_that_ec2_cannot_perform_points_to_status_and_leaves_it_the_evidence(
-    operation: str, code: str, action: str, state: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    account: FakeAccount, operation: str, code: str, action: str, state: str
 ) -> None:
-    ec2 = FakeInstancePowerClient(**{operation: [code]})
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    instance = add_instance(account, **{operation: code})
     with pytest.raises(CommandError, match=rf"\({code}\).*run etcd-resize status"):
-        instance_power.stop_and_start_instance(cast("Account", ec2), "i-1")
+        instance_power.stop_and_start_instance(account.connect(), "i-1")
     failure = power_failures.read("i-1")
     assert failure
-    assert (failure.action, failure.code, ec2.state, ec2.protected) == (action, code, state, True)
+    assert (failure.action, failure.code, instance.state, instance.has_stop_protection) == (
+        action,
+        code,
+        state,
+        True,
+    )

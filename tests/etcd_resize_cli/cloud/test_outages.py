@@ -14,8 +14,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, describe_stack
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.account import FakeAccount
-from tests.support.fakes.clock import FakeClock
+from tests.support.account.clusters import create_account
 from tests.support.fakes.scripted_aws import (
     Response,
     ScriptedAws,
@@ -140,10 +139,9 @@ def test_invocation_that_changes_something_is_not_repeated_after_a_lost_response
     assert len(aws.requests) == 1
 
 
-def test_status_waits_through_an_outage_unless_its_first_call_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    account, clock = FakeAccount("etcd"), FakeClock(now=0)
-    for module in ("cloud.outages", "cloud.invocations", "subcommands.status"):
-        monkeypatch.setattr(f"etcd_resize_cli.{module}.time", clock)
+def test_status_waits_through_an_outage_unless_its_first_call_fails() -> None:
+    account = create_account("etcd")
+    clock, account.clock.now = account.clock, 0
 
     def fail(operation: str, _: object) -> None:
         if clock.now < 100 and (clock.now > 3 or operation == "invoke"):
@@ -152,5 +150,6 @@ def test_status_waits_through_an_outage_unless_its_first_call_fails(monkeypatch:
     account.before_call = fail
     assert account.run_command("status", "--wait", "600") == 0
     clock.now = 50
-    with pytest.raises(EndpointConnectionError):
-        account.run_command("status", "--wait", "600")
+    terminal = account.run("etcd-resize status --wait 600")
+    assert (terminal.exit_status, clock.now) == (1, 50)
+    assert terminal.stderr.startswith("Could not connect to the endpoint URL")

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import PROVIDER_TAG, format_tags
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import instance_power, resource_inventory
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import (
     FUNCTION_TYPE,
@@ -23,6 +24,9 @@ from etcd_resize_cli.cloud.resource_inventory import (
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources, rollback
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import Document, build_error
+from tests.support.account.services.stacks import ResourceRecord
 from tests.support.fakes.situations import parse_situation
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
@@ -31,28 +35,23 @@ PROVIDER = StackResource(ROOT_STACK.id, "Provider", FUNCTION_TYPE, "etcd-etcd-re
 CLUSTER = StackResource(ROOT_STACK.id, "Cluster", "Custom::EtcdCluster", "etcd", "DELETE_FAILED")
 
 
-def mock_account_with_error(code: str, metadata: dict[str, Any]) -> Mock:
-    """Mock an account whose stack has one function, and in which Lambda and S3 fail with this error code."""
-    account = Mock()
-    client, error = account.client(), ClientError({"Error": {"Code": code}}, "Look")
-    resource_summary = {
-        "LogicalResourceId": "Provider",
-        "ResourceType": FUNCTION_TYPE,
-        "ResourceStatus": "UPDATE_FAILED",
-    }
-    client.get_paginator().paginate.return_value = [
-        {"StackResourceSummaries": [{**resource_summary, "PhysicalResourceId": PROVIDER.physical_id}]}
-    ]
-    resources = {"Provider": {"Properties": {"Code": {"S3Bucket": "uploads", "S3Key": "code.zip"}}}}
-    client.get_template.return_value = {"TemplateBody": {"Resources": resources, "Metadata": metadata}}
-    client.get_function_configuration.side_effect = client.head_object.side_effect = error
-    return account
+def create_failing_account(code: str, metadata: dict[str, Any]) -> Account:
+    """Create an account whose stack has one function, and in which Lambda and S3 fail with this error code."""
+    account = FakeAccount()
+    definition = {"Properties": {"Code": {"S3Bucket": "uploads", "S3Key": "code.zip"}}}
+    account.cloudformation.add_stack(
+        ROOT_STACK.id,
+        resources={"Provider": ResourceRecord(FUNCTION_TYPE, PROVIDER.physical_id, "UPDATE_FAILED")},
+        template={"Resources": {"Provider": definition}, "Metadata": metadata},
+    )
+    account.responses = dict.fromkeys(("get_function_configuration", "head_object"), build_error(code))
+    return account.connect()
 
 
 @pytest.mark.parametrize("code", ["AccessDeniedException", "403", "TooManyRequestsException"])
 def test_inaccessible_resource_is_not_reported_as_missing(code: str) -> None:
     """Otherwise, a repair would make CloudFormation delete the resource."""
-    assert resource_inventory.take_inventory(mock_account_with_error(code, {}), ROOT_STACK) == Inventory(
+    assert resource_inventory.take_inventory(create_failing_account(code, {}), ROOT_STACK) == Inventory(
         (PROVIDER,)
     )
 
@@ -60,24 +59,21 @@ def test_inaccessible_resource_is_not_reported_as_missing(code: str) -> None:
 @pytest.mark.parametrize(
     ("code", "advice"), [("NotFoundException", ["move to a new stack"]), ("AccessDeniedException", [])]
 )
-def test_permanently_deleted_kms_key_is_not_recreated(code: str, advice: list[str]) -> None:
+def test_permanently_deleted_kms_key_is_not_recreated(
+    account: FakeAccount, code: str, advice: list[str]
+) -> None:
     """A new key could not decrypt the certificate authority."""
-    account = mock_account_with_error("403", {})
-    key = {
-        "LogicalResourceId": "Key",
-        "ResourceType": resource_inventory.KMS_KEY_TYPE,
-        "ResourceStatus": "CREATE_COMPLETE",
-    }
-    account.client().get_paginator().paginate.return_value = [
-        {"StackResourceSummaries": [{**key, "PhysicalResourceId": "1234"}]}
-    ]
-    account.client().describe_key.side_effect = ClientError({"Error": {"Code": code}}, "DescribeKey")
-    problems = resource_inventory.take_inventory(account, ROOT_STACK).list_problems(ROOT_STACK.status)
+    key = ResourceRecord(resource_inventory.KMS_KEY_TYPE, "1234")
+    account.cloudformation.add_stack(ROOT_STACK.id, resources={"Key": key})
+    account.responses["describe_key"] = build_error(code)
+    problems = resource_inventory.take_inventory(account.connect(), ROOT_STACK).list_problems(
+        ROOT_STACK.status
+    )
     assert [problem.remedy.partition(" while")[0] + problem.command for problem in problems] == advice
 
 
 def test_uploads_are_restored_before_resources_but_after_a_failed_rollback() -> None:
-    inventory = resource_inventory.take_inventory(mock_account_with_error("404", {}), ROOT_STACK)
+    inventory = resource_inventory.take_inventory(create_failing_account("404", {}), ROOT_STACK)
     assert [problem.command for problem in inventory.list_problems(ROOT_STACK.status)] == [
         "etcd-resize deploy",
         REPAIR_COMMAND,
@@ -91,7 +87,7 @@ def test_uploads_are_restored_before_resources_but_after_a_failed_rollback() -> 
 def test_interrupted_repair_is_reported() -> None:
     metadata = {REPAIR_METADATA_KEY: {"Template": "https://…", "Resources": {"Watch": STACK_RESOURCE_TYPE}}}
     (problem,) = resource_inventory.take_inventory(
-        mock_account_with_error("403", metadata), ROOT_STACK
+        create_failing_account("403", metadata), ROOT_STACK
     ).list_problems(ROOT_STACK.status)
     assert (problem.text, problem.command) == ("somebody has deleted the nested stack Watch", REPAIR_COMMAND)
 
@@ -140,7 +136,7 @@ def test_reduced_template_replaces_references_with_last_known_values() -> None:
     }
 
 
-def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> None:
+def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back(account: FakeAccount) -> None:
     nested = StackResource(
         STACK_ARN_FORMAT.format("etcd-Watch-1"),
         "ClusterHealth",
@@ -150,12 +146,11 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
     )
     denied = StackResource(ROOT_STACK.id, "Inside", FUNCTION_TYPE, "etcd-etcd-inside", "UPDATE_FAILED")
     reasons = [("Inside", "AccessDenied"), ("ClusterHealth", "NoSuchKey"), ("Inside", "NoSuchKey")]
-    account = Mock()
-    account.client().get_paginator().paginate.return_value = [
-        {"StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]}
-    ]
+    account.responses["describe_stack_events"] = {
+        "StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]
+    }
     inventory = Inventory((PROVIDER, CLUSTER, denied, nested), (PROVIDER,))
-    assert rollback.find_resources_to_skip(account, inventory, ROOT_STACK) == [
+    assert rollback.find_resources_to_skip(account.connect(), inventory, ROOT_STACK) == [
         "Provider",
         "etcd-Watch-1.ClusterHealth",
     ]
@@ -167,11 +162,10 @@ LEFTOVER = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
 
 @pytest.mark.parametrize("change", ["it has joined", "an update has begun", "the cluster is degraded"])
 def test_leftover_instance_stays_if_the_cluster_changes_during_the_confirmation(
-    monkeypatch: pytest.MonkeyPatch, change: str
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
-    account = Mock()
     (repair,) = cluster_repair.plan_cluster_repairs(
-        account, ROOT_STACK, parse_situation(HEALTHY_REPORT, [LEFTOVER])
+        account.connect(), ROOT_STACK, parse_situation(HEALTHY_REPORT, [LEFTOVER])
     )
     joined = {"id": "2", "healthy": True, "name": "etcd-2", "endpoint": f"http://{LEFTOVER.address}:2379"}
     situation = {
@@ -183,18 +177,18 @@ def test_leftover_instance_stays_if_the_cluster_changes_during_the_confirmation(
     monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: situation)
     with pytest.raises(CommandError, match="so no instance was deleted"):
         repair.perform()
-    assert account.client().method_calls == []
+    assert account.calls == []
 
 
 def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
-    monkeypatch: pytest.MonkeyPatch,
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If a policy kept CloudFormation from terminating the instance, its network interface would be left behind."""
-    account, events = Mock(), list[str]()
+    events = list[str]()
     stack = replace(ROOT_STACK, outputs={"Provider": "the-provider"})
     states = iter(["running", "shutting-down", "terminated"])
 
-    def describe() -> dict[str, Any]:
+    def describe(_request: Document) -> dict[str, Any]:
         events.append(next(states))
         instance = {"State": {"Name": events[-1]}, "PrivateIpAddress": "10.0.0.2"}
         return {"Reservations": [{"Instances": [instance]}]}
@@ -203,41 +197,41 @@ def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
         {"NetworkInterfaceId": f"eni-{number}", "PrivateIpAddress": f"10.0.0.{number}", "Status": "available"}
         for number in (2, 3)  # The other one belongs to a member whose instance is about to be launched.
     ]
-    pages = {
+    account.ec2.interfaces = [
+        entry | {"Tags": format_tags({PROVIDER_TAG: "the-provider"})} for entry in interfaces
+    ]
+    account.responses = {
         "describe_instances": describe,
-        "describe_network_interfaces": lambda: {"NetworkInterfaces": interfaces},
+        "terminate_instances": lambda _: events.append("terminate"),
     }
-    account.client().get_paginator = lambda operation: Mock(paginate=lambda **_: [pages[operation]()])
-    account.client().terminate_instances = lambda **_: events.append("terminate")
-    monkeypatch.setattr("time.sleep", lambda _: None)
     monkeypatch.setattr(instance_power, "disable_instance_protection", lambda *_: events.append("release"))
     monkeypatch.setattr(
         member_stacks, "delete_orphaned_member_stacks", lambda *_: events.append("delete the stack")
     )
     situation = parse_situation(HEALTHY_REPORT, [LEFTOVER])
-    (repair,) = cluster_repair.plan_cluster_repairs(account, stack, situation)
+    (repair,) = cluster_repair.plan_cluster_repairs(account.connect(), stack, situation)
     monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: stack)
     monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: situation)
     repair.perform()
     assert events == ["release", "running", "terminate", "shutting-down", "terminated", "delete the stack"]
-    account.client().delete_network_interface.assert_called_once_with(NetworkInterfaceId="eni-2")
+    assert account.list_requests("delete_network_interface") == [{"NetworkInterfaceId": "eni-2"}]
 
 
 @pytest.mark.parametrize("physical", ["Steps", "/aws/lambda/etcd-etcd-resize|Steps"])
 @pytest.mark.parametrize(
     ("answer", "is_missing"),
     [
-        ([{"metricFilters": [{"filterName": "Steps"}]}], False),
-        ([{"metricFilters": [{"filterName": "StepsOfMyOwn"}]}], True),
+        ({"metricFilters": [{"filterName": "Steps"}]}, False),
+        ({"metricFilters": [{"filterName": "StepsOfMyOwn"}]}, True),
         (ClientError({"Error": {"Code": "ResourceNotFoundException"}}, "DescribeMetricFilters"), True),
         (ClientError({"Error": {"Code": "AccessDeniedException"}}, "DescribeMetricFilters"), False),
     ],
 )
-def test_a_deleted_metric_filter_is_noticed(physical: str, answer: object, *, is_missing: bool) -> None:
-    kind, account = "AWS::Logs::MetricFilter", Mock()
-    listed = {"LogicalResourceId": "FailedSteps", "ResourceType": kind, "ResourceStatus": "CREATE_COMPLETE"}
-    resources = [{"StackResourceSummaries": [{**listed, "PhysicalResourceId": physical}]}]
-    account.client().get_paginator().paginate.side_effect = [resources, answer]
-    account.client().get_template.return_value = {"TemplateBody": {"Resources": {}}}
-    missing = resource_inventory.take_inventory(account, ROOT_STACK).missing
+def test_a_deleted_metric_filter_is_noticed(
+    account: FakeAccount, physical: str, answer: object, *, is_missing: bool
+) -> None:
+    metric_filter = ResourceRecord("AWS::Logs::MetricFilter", physical)
+    account.cloudformation.add_stack(ROOT_STACK.id, resources={"FailedSteps": metric_filter})
+    account.responses["describe_metric_filters"] = answer
+    missing = resource_inventory.take_inventory(account.connect(), ROOT_STACK).missing
     assert [part.logical_id for part in missing] == (["FailedSteps"] if is_missing else [])

@@ -6,7 +6,6 @@ import tarfile
 from functools import cache
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -17,6 +16,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 from scripts.interface.files import list_release_archives
+from tests.support.account.fake_account import FakeAccount
 
 MEMBERS, FUNCTIONS = "sg-members", "sg-functions"
 PHYSICAL_IDS = {
@@ -71,10 +71,15 @@ def read_template(archive: Path | None = None) -> Any:
     return yaml.load(text, TemplateLoader)  # noqa: S506 - a SafeLoader
 
 
-def mock_ec2(deleted: str = "", *added: Permission, outbound: list[Permission] | None = None) -> Mock:
-    """Mock EC2 after the rule for one peer was deleted. ``outbound`` replaces the members' outbound rules."""
-    ec2, inbound = Mock(), [*(rule for peer, rule in INBOUND_RULES.items() if peer != deleted), *added]
-    ec2.describe_security_groups.return_value = {
+def create_account(
+    deleted: str = "", *added: Permission, outbound: list[Permission] | None = None
+) -> FakeAccount:
+    """Create an account without the rule for one peer. ``outbound`` replaces the members' outbound rules."""
+    account, inbound = (
+        FakeAccount(),
+        [*(rule for peer, rule in INBOUND_RULES.items() if peer != deleted), *added],
+    )
+    account.responses["describe_security_groups"] = {
         "SecurityGroups": [
             {
                 "GroupId": MEMBERS,
@@ -85,13 +90,13 @@ def mock_ec2(deleted: str = "", *added: Permission, outbound: list[Permission] |
         ]
     }
     subnets = [{"SubnetId": f"subnet-{number}", "CidrBlock": f"10.0.{number}.0/24"} for number in range(3)]
-    ec2.get_paginator.return_value.paginate.return_value = [{"Subnets": subnets}]
-    return ec2
+    account.responses["describe_subnets"] = {"Subnets": subnets}
+    return account
 
 
-def list_blocked_peers(ec2: Mock, archive: Path | None = None) -> list[str]:
+def list_blocked_peers(account: FakeAccount, archive: Path | None = None) -> list[str]:
     stack = Stack("etcd", "etcd", "UPDATE_COMPLETE", PARAMETERS, {})
-    rules = find_missing_rules(Mock(client=lambda _: ec2), stack, read_template(archive), PHYSICAL_IDS)
+    rules = find_missing_rules(account.connect(), stack, read_template(archive), PHYSICAL_IDS)
     return [str(rule.peer) for rule in rules]
 
 
@@ -101,16 +106,16 @@ def list_blocked_peers(ec2: Mock, archive: Path | None = None) -> list[str]:
     ids=lambda path: path.name if path else "checkout",
 )
 def test_each_deleted_rule_is_found_and_intact_groups_take_one_call(archive: Path | None) -> None:
-    assert list_blocked_peers(ec2 := mock_ec2(), archive) == []
-    assert len(ec2.method_calls) == 1
+    assert list_blocked_peers(account := create_account(), archive) == []
+    assert len(account.calls) == 1
     for peer in INBOUND_RULES:
-        assert list_blocked_peers(mock_ec2(peer), archive) == [peer]
+        assert list_blocked_peers(create_account(peer), archive) == [peer]
 
 
 def test_release_without_an_agent_does_not_need_its_port() -> None:
-    ec2 = mock_ec2(FUNCTIONS, allow(FUNCTIONS, 2379))
-    assert list_blocked_peers(ec2, ROOT / "tests/releases/0.2.0.tar.gz") == []
-    assert list_blocked_peers(ec2) == [FUNCTIONS]
+    account = create_account(FUNCTIONS, allow(FUNCTIONS, 2379))
+    assert list_blocked_peers(account, ROOT / "tests/releases/0.2.0.tar.gz") == []
+    assert list_blocked_peers(account) == [FUNCTIONS]
 
 
 @pytest.mark.parametrize(
@@ -134,7 +139,7 @@ def test_release_without_an_agent_does_not_need_its_port() -> None:
 def test_other_rules_are_accepted_if_they_allow_the_same_traffic(
     peer: str, substitutes: list[Permission], *, is_accepted: bool
 ) -> None:
-    assert list_blocked_peers(mock_ec2(peer, *substitutes)) == ([] if is_accepted else [peer])
+    assert list_blocked_peers(create_account(peer, *substitutes)) == ([] if is_accepted else [peer])
 
 
 @pytest.mark.parametrize(
@@ -149,18 +154,22 @@ def test_other_rules_are_accepted_if_they_allow_the_same_traffic(
 def test_outbound_traffic_may_be_restricted_to_what_the_stack_needs(
     outbound: list[Permission], blocked: list[str]
 ) -> None:
-    assert list_blocked_peers(mock_ec2(outbound=outbound)) == blocked
+    assert list_blocked_peers(create_account(outbound=outbound)) == blocked
 
 
 @pytest.mark.parametrize(
     "response", [*ERRORS, {}, {"SecurityGroups": []}, {"SecurityGroups": [{"GroupId": MEMBERS}]}]
 )
-def test_failed_or_incomplete_lookup_proves_no_rule_missing(response: object) -> None:
-    assert list_blocked_peers(Mock(describe_security_groups=Mock(side_effect=[response]))) == []
+def test_failed_or_incomplete_lookup_proves_no_rule_missing(account: FakeAccount, response: object) -> None:
+    account.responses["describe_security_groups"] = response
+    assert list_blocked_peers(account) == []
 
 
 @pytest.mark.parametrize("error", ERRORS)
 def test_any_address_range_may_include_subnets_that_cannot_be_read(error: Exception) -> None:
-    with_range, without_range = mock_ec2(MEMBERS, allow("10.7.0.0/24", 2379, 2380)), mock_ec2(MEMBERS)
-    with_range.get_paginator.side_effect = without_range.get_paginator.side_effect = error
+    with_range, without_range = (
+        create_account(MEMBERS, allow("10.7.0.0/24", 2379, 2380)),
+        create_account(MEMBERS),
+    )
+    with_range.responses["describe_subnets"] = without_range.responses["describe_subnets"] = error
     assert (list_blocked_peers(with_range), list_blocked_peers(without_range)) == ([], [MEMBERS])

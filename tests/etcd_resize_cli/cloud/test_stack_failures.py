@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -12,6 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
@@ -21,9 +21,10 @@ from etcd_resize_cli.cloud.stack_failures import (
 from etcd_resize_cli.deployment import failure_report
 from etcd_resize_cli.deployment.failure_report import explain_cancelled_update, format_failures
 from scripts.why import format_failure_lines
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.stacks import STACK_TYPE
 
-ROOT_STACK_ID, CHILD_STACK_ID = "arn:root", "arn:child"
-STACK_TYPE = "AWS::CloudFormation::Stack"
+ROOT_STACK_ID, CHILD_STACK_ID = "arn:stack/root", "arn:stack/child"
 ERROR_MESSAGE = "etcd-2 could not install etcd: no such package"
 WRAPPED_ERROR_MESSAGE = (
     "Received response status [FAILED] from custom resource."
@@ -31,27 +32,17 @@ WRAPPED_ERROR_MESSAGE = (
 )
 
 
-class FakeStackEventsClient:
-    """A fake CloudFormation client that serves stack events.
+def serve_events(**stacks: list[tuple[int, str, str, str, str]]) -> Account:
+    """Return an account whose stacks have these events.
 
     Each stack's events are given oldest first, as tuples of minute, physical ID, resource type, status and reason.
     """
-
-    def __init__(self, **stacks: list[tuple[int, str, str, str, str]]) -> None:
-        self._events = {
-            f"arn:{name}": [build_event(f"arn:{name}", *fields) for fields in reversed(history)]
-            for name, history in stacks.items()
-        }
-
-    def get_paginator(self, _: str) -> FakeStackEventsClient:
-        return self
-
-    def paginate(self, *, StackName: str) -> Iterator[dict[str, Any]]:  # noqa: N803 - as boto3 has it
-        for stack_event in self._events[StackName]:
-            yield {"StackEvents": [stack_event]}
-
-    def describe_events(self, **_: object) -> dict[str, Any]:
-        return {"OperationEvents": []}
+    account = FakeAccount()
+    account.cloudformation.events_per_page = 1
+    for name, history in stacks.items():
+        stack = account.cloudformation.add_stack(f"arn:stack/{name}")
+        stack.events = [build_event(stack.id, *fields) for fields in history]
+    return account.connect()
 
 
 def build_event(
@@ -59,9 +50,9 @@ def build_event(
 ) -> dict[str, Any]:
     return {
         "StackId": stack,
-        "StackName": stack.removeprefix("arn:"),
+        "StackName": stack.removeprefix("arn:stack/"),
         "PhysicalResourceId": physical_id,
-        "LogicalResourceId": physical_id.removeprefix("arn:"),
+        "LogicalResourceId": physical_id.removeprefix("arn:stack/"),
         "ResourceType": resource_type,
         "ResourceStatus": status,
         "ResourceStatusReason": reason,
@@ -69,8 +60,8 @@ def build_event(
     }
 
 
-def get_failure_messages(cloud: FakeStackEventsClient) -> list[str]:
-    return [failure.message for failure in find_last_failures(cloud, ROOT_STACK_ID)]
+def get_failure_messages(cloud: Account) -> list[str]:
+    return [failure.message for failure in find_last_failures(cloud.client("cloudformation"), ROOT_STACK_ID)]
 
 
 FAILED_CREATION_EVENTS = [
@@ -111,22 +102,22 @@ SUCCESSFUL_UPDATE_EVENTS = [
 
 def test_only_the_last_failure_is_reported_even_after_a_success() -> None:
     assert get_failure_messages(
-        FakeStackEventsClient(root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS], child=CHILD_STACK_EVENTS)
+        serve_events(root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS], child=CHILD_STACK_EVENTS)
     ) == [ERROR_MESSAGE]
     assert get_failure_messages(
-        FakeStackEventsClient(
+        serve_events(
             root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS, *SUCCESSFUL_UPDATE_EVENTS],
             child=CHILD_STACK_EVENTS,
         )
     ) == [ERROR_MESSAGE]
-    assert get_failure_messages(FakeStackEventsClient(root=SUCCESSFUL_UPDATE_EVENTS)) == []
+    assert get_failure_messages(serve_events(root=SUCCESSFUL_UPDATE_EVENTS)) == []
 
 
 def test_a_cancelled_update_is_not_explained_with_an_older_failure() -> None:
     cancelled = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     cancelled += [(21, "Cluster", "Custom::EtcdCluster", "UPDATE_FAILED", "Resource update cancelled")]
     cancelled += [(22, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
-    assert get_failure_messages(FakeStackEventsClient(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
+    assert get_failure_messages(serve_events(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
         UPDATE_CANCELLED_MESSAGE
     ]
 
@@ -137,8 +128,8 @@ def test_cancelled_update_is_explained_with_its_last_diagnosis_if_the_log_is_rea
     events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
     events += [(25, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
     events += [(30, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
-    client = FakeStackEventsClient(root=events)
-    failures, account = find_last_failures(client, ROOT_STACK_ID), Mock(client=lambda _: client)
+    account = serve_events(root=events)
+    failures = find_last_failures(account.client("cloudformation"), ROOT_STACK_ID)
     started_at = failures[0].at.timestamp() - 300
     log = [
         {"timestamp": (started_at + seconds) * 1000, "message": f"[INFO]\t{DIAGNOSIS_LOG_PREFIX}{text}\n"}
@@ -156,7 +147,7 @@ def test_refused_template_is_not_reported_as_a_cancelled_update() -> None:
     for reason, expected in ((refusal, refusal), ("User Initiated", UPDATE_CANCELLED_MESSAGE)):
         events = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
         events += [(21, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", reason)]
-        assert get_failure_messages(FakeStackEventsClient(root=events)) == [expected]
+        assert get_failure_messages(serve_events(root=events)) == [expected]
 
 
 def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
@@ -165,16 +156,21 @@ def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
         (FAILED_UPDATE_EVENTS, False),
         (SUCCESSFUL_UPDATE_EVENTS, False),
     ):
-        cloud = FakeStackEventsClient(root=history, child=CHILD_STACK_EVENTS)
+        cloud = serve_events(root=history, child=CHILD_STACK_EVENTS)
         assert (
-            has_operation_after_failures(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID))
+            has_operation_after_failures(
+                cloud.client("cloudformation"),
+                ROOT_STACK_ID,
+                find_last_failures(cloud.client("cloudformation"), ROOT_STACK_ID),
+            )
             == resolved
         )
 
 
 def test_failure_report_includes_advice_for_known_aws_errors() -> None:
     failed = find_last_failures(
-        FakeStackEventsClient(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
+        serve_events(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS).client("cloudformation"),
+        ROOT_STACK_ID,
     )
     assert format_failures(failed).splitlines()[1:] == [ERROR_MESSAGE]
     without_function = [replace(failed[0], message="Function not found")]
@@ -213,14 +209,14 @@ def test_machine_readable_output_keeps_format_of_releases_0_2_and_0_3() -> None:
     ],
 )
 def test_cancelled_sibling_is_not_blamed(reason: str, *, is_cause: bool) -> None:
-    message = f"Embedded stack arn:sibling was not successfully {reason}"
-    failure = (13, "arn:sibling", STACK_TYPE, "CREATE_FAILED", message)
+    message = f"Embedded stack arn:stack/sibling was not successfully {reason}"
+    failure = (13, "arn:stack/sibling", STACK_TYPE, "CREATE_FAILED", message)
     sibling = [(13, "Instance", "AWS::EC2::Instance", "CREATE_FAILED", "Resource creation cancelled")]
-    cloud = FakeStackEventsClient(
+    cloud = serve_events(
         root=sorted([*FAILED_UPDATE_EVENTS, failure]), child=CHILD_STACK_EVENTS, sibling=sibling
     )
     assert get_failure_messages(cloud) == [ERROR_MESSAGE, *[message] * is_cause]
-    alone = FakeStackEventsClient(root=[FAILED_UPDATE_EVENTS[0], failure], sibling=sibling)
+    alone = serve_events(root=[FAILED_UPDATE_EVENTS[0], failure], sibling=sibling)
     assert get_failure_messages(alone) == [message]
 
 
@@ -241,5 +237,7 @@ def test_denial_is_shown_once_although_its_request_ids_differ() -> None:
         for number, action in enumerate(("logs:CreateLogGroup", "logs:CreateLogGroup", "logs:TagResource"))
     ]
     failed = [(1, "", "AWS::Logs::LogGroup", "CREATE_FAILED", reason) for reason in reasons]
-    client = FakeStackEventsClient(root=[(0, ROOT_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""), *failed])
-    assert {failure.message for failure in find_last_failures(client, ROOT_STACK_ID)} == {*reasons[1:]}
+    cloud = serve_events(root=[(0, ROOT_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""), *failed])
+    assert {
+        failure.message for failure in find_last_failures(cloud.client("cloudformation"), ROOT_STACK_ID)
+    } == {*reasons[1:]}

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
-from etcd_resize.aws.bucket import StateStore
-from etcd_resize.errors import Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize_cli.cloud import denials, stacks
+from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.diagnosis import member_logs
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.cluster_connection import ClusterConnection
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.services.ec2 import InstanceRecord
+from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
 
 STACK_ID = "arn:aws-cn:cloudformation:cn-north-1:123456789012:stack/orders/1"
 ADDRESS_URL, DOMAIN_URL = "https://10.0.0.1:2379", "https://old.internal:2379"
@@ -35,77 +36,44 @@ def build_state() -> State:
     )
 
 
-class AccountWithoutOutputs:
-    """An account with a cluster of one member, whose update to another domain has failed."""
+def store_state(account: FakeAccount, state: State) -> None:
+    account.s3.add_object("bucket", "etcd/stacks/orders/state.json", json.dumps(to_dict(state)).encode())
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, status: str = "UPDATE_ROLLBACK_FAILED") -> None:
-        self.status, self.state = status, build_state()
-        self.read_state = Mock(side_effect=lambda _: (self.state, "1"))
-        monkeypatch.setattr(StateStore, "read_state", self.read_state)
-        self.parameters = {
-            STACK_ID: {"ClusterSize": "1", "Domain": "refused.internal"},
-            "member": {"MemberName": "etcd-1", "Domain": "old.internal", "HostedZoneId": "Z1"},
-        }
-        self.resources = {
-            STACK_ID: {"Snapshots": "bucket", "Member1": "member"},
-            "member": {"Instance": "i-1"},
-        }
-        self.events: list[dict[str, str]] = []
-        self.instance: dict[str, str] = {"PrivateIpAddress": "10.0.0.1"}
-        self.api = Mock(describe_stacks=self._describe_stacks, get_paginator=self._get_paginator)
-        self.api.get_template.return_value = {"TemplateBody": {"Outputs": {"MemberLogs": {}}}}
-        self.api.describe_network_interfaces.return_value = {"NetworkInterfaces": []}
-        self.account = Mock(client=lambda _: self.api)
-        denials.reset()
 
-    def describe(self, stack_id: str = STACK_ID) -> stacks.Stack:
-        stack = stacks.describe_stack(self.account, stack_id)
-        assert stack
-        return stack
-
-    def _describe_stacks(self, **request: str) -> dict[str, Any]:
-        stack_id = request["StackName"]
-        parameters = [
-            {"ParameterKey": key, "ParameterValue": value} for key, value in self.parameters[stack_id].items()
-        ]
-        description = {
-            "StackName": "orders",
-            "StackId": stack_id,
-            "StackStatus": self.status,
-            "RootId": "arn:stack/parent/1",
-        }
-        return {"Stacks": [{**description, "Parameters": parameters}]}
-
-    def _get_paginator(self, _: str) -> Mock:
-        def paginate(**request: Any) -> list[dict[str, Any]]:
-            resources = [
-                {
-                    "LogicalResourceId": name,
-                    "PhysicalResourceId": physical_id,
-                    "ResourceStatus": "CREATE_COMPLETE",
-                }
-                | {"ResourceType": "AWS::CloudFormation::Stack"}
-                for name, physical_id in self.resources.get(request.get("StackName", ""), {}).items()
-            ]
-            reservations = [{"Instances": [self.instance]}]
-            return [
-                {
-                    "StackResourceSummaries": resources,
-                    "StackEvents": self.events,
-                    "Reservations": reservations,
-                }
-            ]
-
-        return Mock(paginate=paginate)
+def describe_stack(account: FakeAccount) -> stacks.Stack:
+    stack = stacks.describe_stack(account.connect(), STACK_ID)
+    assert stack
+    return stack
 
 
 @pytest.fixture
-def cloud(monkeypatch: pytest.MonkeyPatch) -> AccountWithoutOutputs:
-    return AccountWithoutOutputs(monkeypatch)
+def member(account: FakeAccount) -> StackRecord:
+    account.ec2.instances["i-1"] = InstanceRecord()
+    return account.cloudformation.add_stack(
+        "member",
+        "UPDATE_ROLLBACK_FAILED",
+        parameters={"MemberName": "etcd-1", "Domain": "old.internal", "HostedZoneId": "Z1"},
+        resources={"Instance": ResourceRecord("AWS::EC2::Instance", "i-1")},
+    )
 
 
-def test_the_outputs_describe_the_cluster_and_not_the_failed_update(cloud: AccountWithoutOutputs) -> None:
-    assert dict(cloud.describe().outputs) == {
+@pytest.fixture(autouse=True)
+def root(account: FakeAccount, member: StackRecord) -> StackRecord:
+    """Add a cluster of one member, whose update to another domain has failed."""
+    store_state(account, build_state())
+    return account.cloudformation.add_stack(
+        STACK_ID,
+        "UPDATE_ROLLBACK_FAILED",
+        parameters={"ClusterSize": "1", "Domain": "refused.internal"},
+        resources={
+            "Snapshots": ResourceRecord("AWS::S3::Bucket", "bucket"),
+            "Member1": ResourceRecord(STACK_TYPE, member.id),
+        },
+    )
+
+
+def test_the_outputs_describe_the_cluster_and_not_the_failed_update(account: FakeAccount) -> None:
+    assert dict(describe_stack(account).outputs) == {
         "Provider": "arn:aws-cn:lambda:cn-north-1:123456789012:function:orders-etcd-resize",
         "SnapshotsBucket": "bucket",
         "MemberLogs": "s3://bucket/_logs/",
@@ -116,60 +84,64 @@ def test_the_outputs_describe_the_cluster_and_not_the_failed_update(cloud: Accou
     }
 
 
-def test_the_endpoints_are_addresses_if_clients_cannot_use_the_names(cloud: AccountWithoutOutputs) -> None:
-    state = cloud.state
+def test_the_endpoints_are_addresses_if_clients_cannot_use_the_names(account: FakeAccount) -> None:
+    state = build_state()
     without_names_in_certificates = replace(state, members=(replace(state.members[0], settings=()),))
-    for cloud.state in (without_names_in_certificates, replace(state, dns_names_unresolvable=True)):
-        assert cloud.describe().get_output("ClientEndpoints") == ADDRESS_URL
+    for changed in (without_names_in_certificates, replace(state, dns_names_unresolvable=True)):
+        store_state(account, changed)
+        assert describe_stack(account).get_output("ClientEndpoints") == ADDRESS_URL
 
 
-def test_the_names_of_an_earlier_release_come_from_a_members_stack(cloud: AccountWithoutOutputs) -> None:
-    cloud.state = replace(cloud.state, dns_names=())
-    assert cloud.describe().get_output("ClientEndpoints") == DOMAIN_URL
-    cloud.parameters["member"]["Domain"] = ""
-    outputs = cloud.describe().outputs
+def test_the_names_of_an_earlier_release_come_from_a_members_stack(
+    account: FakeAccount, member: StackRecord
+) -> None:
+    store_state(account, replace(build_state(), dns_names=()))
+    assert describe_stack(account).get_output("ClientEndpoints") == DOMAIN_URL
+    member.parameters["Domain"] = ""
+    outputs = describe_stack(account).outputs
     assert (outputs["ClientEndpoints"], outputs.get("HostedZoneId")) == (ADDRESS_URL, None)
 
 
-def test_what_cannot_be_read_is_unknown_until_it_can_be_read(cloud: AccountWithoutOutputs) -> None:
-    cloud.read_state.side_effect = Refused("AccessDenied", "")
-    stack = cloud.describe()
+def test_what_cannot_be_read_is_unknown_until_it_can_be_read(account: FakeAccount) -> None:
+    account.responses["get_object"] = ACCESS_DENIED
+    stack = describe_stack(account)
     assert (stack.has_cluster, stack.outputs["Domain"]) == (True, "old.internal")
     with pytest.raises(CommandError, match="its output ClientEndpoints cannot be found"):
         stack.get_output("ClientEndpoints")
-    cloud.read_state.side_effect = lambda _: (cloud.state, "1")
+    account.responses.clear()
     assert stack.get_output("ClientEndpoints") == DOMAIN_URL
 
 
-def test_an_unreadable_template_does_not_count_as_an_earlier_release(cloud: AccountWithoutOutputs) -> None:
-    cloud.api.get_template.side_effect = ClientError({"Error": {"Code": "Throttling"}}, "GetTemplate")
+def test_an_unreadable_template_does_not_count_as_an_earlier_release(account: FakeAccount) -> None:
+    account.responses["get_template"] = build_error("Throttling")
     with pytest.raises(CommandError, match="its output MemberLogs cannot be found"):
-        member_logs.print_member_log(cloud.account, cloud.describe(), "etcd-1", 1)
+        member_logs.print_member_log(account.connect(), describe_stack(account), "etcd-1", 1)
 
 
-def test_a_bucket_that_a_failed_deletion_has_retained_is_found(cloud: AccountWithoutOutputs) -> None:
-    del cloud.resources[STACK_ID]["Snapshots"]
-    cloud.status, cloud.events = (
-        "DELETE_FAILED",
-        [{"LogicalResourceId": "Snapshots", "PhysicalResourceId": "kept"}],
-    )
-    assert cloud.describe().get_output("SnapshotsBucket") == "kept"
+def test_a_bucket_that_a_failed_deletion_has_retained_is_found(
+    account: FakeAccount, root: StackRecord
+) -> None:
+    del root.resources["Snapshots"]
+    root.add_event("Snapshots", ResourceRecord("AWS::S3::Bucket", "kept"))
+    root.status = "DELETE_FAILED"
+    assert describe_stack(account).get_output("SnapshotsBucket") == "kept"
 
 
-def test_a_member_whose_stack_has_no_outputs_is_never_left_out(cloud: AccountWithoutOutputs) -> None:
+def test_a_member_whose_stack_has_no_outputs_is_never_left_out(
+    account: FakeAccount, member: StackRecord
+) -> None:
     def list_members() -> list[str]:
-        return [*map(str, ClusterConnection(cloud.account, cloud.describe()).desired_members)]
+        return [*map(str, ClusterConnection(account.connect(), describe_stack(account)).desired_members)]
 
     assert list_members() == [MEMBER_ENTRY]
-    cloud.instance = {}  # A terminated instance has no address.
+    account.ec2.instances["i-1"].state = "terminated"  # A terminated instance has no address.
     with pytest.raises(CommandError, match="its output Listed cannot be found"):
         list_members()
-    cloud.resources["member"]["Member"] = "etcd/etcd-1@10.0.0.1"
+    member.resources["Member"] = ResourceRecord("Custom::EtcdMember", "etcd/etcd-1@10.0.0.1")
     assert list_members() == [MEMBER_ENTRY]
-    del cloud.resources["member"]["Member"]
-    cloud.api.describe_network_interfaces.return_value = {
-        "NetworkInterfaces": [{"PrivateIpAddress": "10.0.0.1"}]
-    }
+    del member.resources["Member"]
+    member.resources["NetworkInterface"] = ResourceRecord("AWS::EC2::NetworkInterface", "eni-1")
+    account.ec2.interfaces = [{"NetworkInterfaceId": "eni-1", "PrivateIpAddress": "10.0.0.1"}]
     assert list_members() == [MEMBER_ENTRY]
 
 
@@ -185,7 +157,7 @@ def test_a_member_whose_stack_has_no_outputs_is_never_left_out(cloud: AccountWit
     ],
 )
 def test_only_the_status_says_that_there_is_no_cluster(
-    cloud: AccountWithoutOutputs, status: str, *, has_cluster: bool
+    account: FakeAccount, root: StackRecord, status: str, *, has_cluster: bool
 ) -> None:
-    cloud.status, cloud.resources = status, {}
-    assert cloud.describe().has_cluster == has_cluster
+    root.status, root.resources = status, {}
+    assert describe_stack(account).has_cluster == has_cluster

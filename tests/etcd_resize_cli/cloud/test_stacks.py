@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from etcd_resize_cli.access import connection
@@ -11,7 +9,8 @@ from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import get_stack
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.account import FakeAccount
+from tests.support.account.clusters import create_account
+from tests.support.account.services import ACCESS_DENIED, Document
 
 
 @pytest.mark.parametrize(
@@ -62,18 +61,19 @@ def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("account", "hint"),
+    ("names", "responses", "hint"),
     [
-        (FakeAccount("orders", "etcd"), "set --stack to its name: etcd, orders."),
-        (FakeAccount(), "This region has no other cluster."),
-        (FakeAccount("etcd", region="forbidden"), "Check --stack."),
+        (["orders", "etcd"], {}, "set --stack to its name: etcd, orders."),
+        ([], {}, "This region has no other cluster."),
+        (["etcd"], {"get_template_summary": ACCESS_DENIED}, "Check --stack."),
     ],
 )
 def test_missing_stack_gets_the_other_clusters_and_the_region_before_the_advice_to_create_it(
-    account: Any, hint: str, monkeypatch: pytest.MonkeyPatch
+    names: list[str], responses: Document, hint: str
 ) -> None:
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.find_stack", lambda *_: None)
+    account = create_account(*names)
+    account.responses = responses
     with pytest.raises(
         CommandError, match=f"^there is no stack etcdd .*{hint} .*--region.* etcd-resize deploy"
     ):
-        get_stack(account, "etcdd")
+        get_stack(account.connect(), "etcdd")

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize_cli.cloud import networks, stack_failures, stacks
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.failure_report import suggest_deleting_leftover_bucket
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_repair
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import Document
 
 STACK = Stack("etcd", "arn:stack/etcd/1", "UPDATE_COMPLETE", {}, {})
 WITH_BUCKET = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
@@ -21,20 +23,23 @@ EVENT = {"StackId": STACK.id, "StackName": STACK.name, "EventId": "1", "Timestam
 """An event with only the fields that CloudFormation always sends."""
 
 
-def build_account(page: object = None) -> Mock:
-    """Return an account that answers every paginated call with this page."""
-    account = Mock()
-    account.client().get_paginator().paginate.return_value = [page]
-    return account
+def build_account(**responses: Document) -> Account:
+    """Return an account that gives these responses, by operation."""
+    account = FakeAccount()
+    account.responses = responses
+    return account.connect()
 
 
 def test_without_resource_types_the_template_tells_whether_the_stack_is_a_cluster() -> None:
-    account = build_account()
-    client = account.client()
-    client.get_template_summary.return_value = {}
-    client.get_template.return_value = {"TemplateBody": "Resources: {Cluster: {Type: Custom::EtcdCluster}}"}
+    account = build_account(
+        get_template_summary={},
+        get_template={"TemplateBody": "Resources: {Cluster: {Type: Custom::EtcdCluster}}"},
+    )
     stacks.require_cluster_stack(account, STACK)
-    client.get_template.return_value = {"TemplateBody": "Resources: {A: {Type: B}} # Custom::EtcdCluster"}
+    account = build_account(
+        get_template_summary={},
+        get_template={"TemplateBody": "Resources: {A: {Type: B}} # Custom::EtcdCluster"},
+    )
     with pytest.raises(CommandError, match="is not an etcd cluster"):
         stacks.require_cluster_stack(account, STACK)
 
@@ -42,14 +47,17 @@ def test_without_resource_types_the_template_tells_whether_the_stack_is_a_cluste
 def test_a_failure_is_found_among_events_without_a_resource() -> None:
     failed = {**EVENT, "ResourceStatus": "CREATE_FAILED", "ResourceStatusReason": "denied"}
     begun = {**EVENT, "ResourceStatus": "CREATE_IN_PROGRESS", "PhysicalResourceId": STACK.id}
-    client = build_account({"StackEvents": [failed, EVENT, begun]}).client()
-    client.describe_events.return_value = {}
+    client = build_account(
+        describe_stack_events={"StackEvents": [failed, EVENT, begun]}, describe_events={}
+    ).client("cloudformation")
     assert [failure.message for failure in stack_failures.find_last_failures(client, STACK.id)] == ["denied"]
 
 
 def test_a_bucket_that_was_never_created_is_not_reported_as_left() -> None:
     skipped = {**EVENT, "ResourceType": "AWS::S3::Bucket", "ResourceStatus": "DELETE_SKIPPED"}
-    assert not suggest_deleting_leftover_bucket(build_account({"StackEvents": [skipped]}), STACK.id)
+    assert not suggest_deleting_leftover_bucket(
+        build_account(describe_stack_events={"StackEvents": [skipped]}), STACK.id
+    )
 
 
 def test_a_pending_instance_is_listed_before_its_volume_is_attached() -> None:
@@ -57,7 +65,7 @@ def test_a_pending_instance_is_listed_before_its_volume_is_attached() -> None:
     nested = f"{STACK.id.partition('/')[0]}/{STACK.name}-Member1-ABCDEF123456/1"
     pending["Tags"] = [{"Key": "aws:cloudformation:stack-id", "Value": nested}]
     page = {"Reservations": [{"Instances": [{**pending, "BlockDeviceMappings": [{"Ebs": {}}, {}]}]}]}
-    assert members.list_owned_instance_ids(build_account(page), STACK) == ["i-1"]
+    assert members.list_owned_instance_ids(build_account(describe_instances=page), STACK) == ["i-1"]
 
 
 def test_a_subnet_without_a_visible_route_table_is_not_taken_for_private() -> None:
@@ -70,13 +78,14 @@ def test_a_subnet_without_a_visible_route_table_is_not_taken_for_private() -> No
 
 def test_a_repair_skips_a_member_whose_nested_stack_was_never_created() -> None:
     member = {"LogicalResourceId": "Member2", "ResourceType": "AWS::CloudFormation::Stack"}
-    account = build_account({"StackResourceSummaries": [{**member, "ResourceStatus": "CREATE_FAILED"}]})
+    account = build_account(
+        list_stack_resources={"StackResourceSummaries": [{**member, "ResourceStatus": "CREATE_FAILED"}]}
+    )
     assert state_repair.StoredState(account, WITH_BUCKET)._cluster.desired_members == ()
 
 
 def test_a_repair_says_that_ec2_has_forgotten_an_instance_or_an_image() -> None:
-    account = build_account({"Reservations": []})
-    account.client().describe_images.return_value = {"Images": []}
+    account = build_account(describe_instances={"Reservations": []}, describe_images={"Images": []})
     stored = state_repair.StoredState(account, WITH_BUCKET)
     stored._cluster.settings_properties = {"ImageId": "ami-1"}
     with pytest.raises(

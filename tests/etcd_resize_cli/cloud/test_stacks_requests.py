@@ -7,7 +7,6 @@ import json
 from collections.abc import Iterator
 from dataclasses import fields
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -22,6 +21,7 @@ from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
 from etcd_resize_cli.cloud.invocations import send_request
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.described_stack import STACK
 
 CLIENT = {"stack": "s", "name": "orders"}
@@ -101,11 +101,11 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
 """Each request with the function, the event and a response of release 0.8. Never change the JSON."""
 
 
-def create_account(response: object, *, failed: bool = False) -> Mock:
+def create_account(response: object, *, failed: bool = False) -> FakeAccount:
     """Return an account whose Lambda functions all return ``response``."""
-    account = Mock()
+    account = FakeAccount()
     payload = {"Payload": io.BytesIO(json.dumps(response).encode())}
-    account.client().invoke.return_value = {**payload, "FunctionError": "Unhandled"} if failed else payload
+    account.responses["invoke"] = {**payload, "FunctionError": "Unhandled"} if failed else payload
     return account
 
 
@@ -115,8 +115,8 @@ def test_request_and_response_have_the_recorded_json(
 ) -> None:
     """Release 0.8 also sent some arguments that had their default values, which every release supplies itself."""
     account = create_account(response)
-    assert to_dict(send_request(account, STACK, operation)).items() >= response.items()
-    invocation = account.client().invoke.call_args.kwargs
+    assert to_dict(send_request(account.connect(), STACK, operation)).items() >= response.items()
+    (invocation,) = account.list_requests("invoke")
     assert invocation["FunctionName"] == f"{STACK.name}-etcd-{function}"
     operation_type: Any = type(operation)
     sent, recorded = json.loads(invocation["Payload"]), event
@@ -162,12 +162,12 @@ def test_each_declared_operation_has_a_handler_and_a_recording() -> None:
 )  # fmt: skip
 def test_refusal_or_unexpected_response_becomes_one_message(response: object, reason: str) -> None:
     with pytest.raises(CommandError, match=reason):
-        send_request(create_account(response), STACK, upkeep.ListUsers())
+        send_request(create_account(response).connect(), STACK, upkeep.ListUsers())
 
 
 def test_response_may_lack_optional_keys_and_keeps_unknown_keys() -> None:
     response = {"Authentication": "enabled", "Users": {}, "Unowned": [], "Later": 1}
-    assert to_dict(send_request(create_account(response), STACK, upkeep.ListUsers())) == response
+    assert to_dict(send_request(create_account(response).connect(), STACK, upkeep.ListUsers())) == response
 
 
 @pytest.mark.parametrize(
@@ -179,4 +179,4 @@ def test_invalid_request_suggests_an_upgrade_only_if_some_release_lacks_the_oper
 ) -> None:
     account = create_account({"errorType": "InvalidRequest", "errorMessage": "invalid"}, failed=True)
     with pytest.raises(CommandError, match=reason):
-        send_request(account, STACK, operation)
+        send_request(account.connect(), STACK, operation)

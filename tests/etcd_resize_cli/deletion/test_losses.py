@@ -12,10 +12,10 @@ from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import LeaseSummary
+from tests.support.account.deletable_cluster import SILENT_REPORT, STATE, SURVIVOR_REPORT, DeletableCluster
 from tests.support.fakes import events
 from tests.support.fakes.ageing import AgeingBucket, AgeingInstances, pass_days
 from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.deletable_account import SILENT_REPORT, STATE, SURVIVOR_REPORT, DeletableAccount
 from tests.support.fakes.recovery_steps import repair
 from tests.support.fakes.simulated_recovery import SimulatedStack
 from tests.support.fakes.stack import FakeStack
@@ -48,21 +48,20 @@ RESTORED_BY_RELEASE_0_5 = replace(STATE, recovery=RecoveryRecord(1, revision=10*
         ),
     ],
 )
-def test_forced_deletion_says_what_is_saved(
-    facts: dict[str, Any], statement: str, status: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("time.time", lambda: TAKEN_AT + 5 * 3600)
-    account = DeletableAccount(status, report=SILENT_REPORT, **({"snapshots": [HOURLY]} | facts))
-    prompt = account.read_prompt(FORCE)
+def test_forced_deletion_says_what_is_saved(facts: dict[str, Any], statement: str, status: str) -> None:
+    cluster = DeletableCluster(
+        status, report=SILENT_REPORT, now=TAKEN_AT + 5 * 3600, **({"snapshots": [HOURLY]} | facts)
+    )
+    prompt = cluster.read_prompt(FORCE)
     assert statement in prompt
-    assert ("newest snapshot" in prompt) == bool(account.snapshots)
+    assert ("newest snapshot" in prompt) == bool(cluster.snapshots)
     assert ("obsolete" in prompt) == ("state" in facts)
 
 
 def test_only_a_forced_deletion_may_lose_the_newer_data_of_a_survivor() -> None:
-    account = DeletableAccount(report=SURVIVOR_REPORT, snapshots=[HOURLY])
-    assert "etcd-1 has newer data, up to revision 9" in account.read_prompt(FORCE)
-    assert "newer data" not in account.read_prompt()
+    cluster = DeletableCluster(report=SURVIVOR_REPORT, snapshots=[HOURLY])
+    assert "etcd-1 has newer data, up to revision 9" in cluster.read_prompt(FORCE)
+    assert "newer data" not in cluster.read_prompt()
 
 
 @pytest.mark.parametrize("options", [(), (FORCE,)])
@@ -75,7 +74,7 @@ def test_crashed_member_with_newer_data_is_named(revision: int | None, options: 
     world._build_status = lambda identity: replace(
         build_status(identity), fatal_error="no space left on device", database_revision=revision
     )
-    prompt = replace(DeletableAccount.observe(world), snapshots=[HOURLY]).read_prompt(*options)
+    prompt = replace(DeletableCluster.observe(world), snapshots=[HOURLY]).read_prompt(*options)
     assert ("etcd-1 has newer data, up to revision 9000" in prompt) == (revision == 9000)
     assert ("the data on etcd-1 is unknown" in prompt) == (revision is None)
 
@@ -84,13 +83,13 @@ def test_crashed_member_with_newer_data_is_named(revision: int | None, options: 
 def test_unsaved_diverged_member_is_named_beside_a_quorum(saved_as: str) -> None:
     world = FakeStack()
     world.resize(3)
-    assert "diverged" not in DeletableAccount.observe(world).read_prompt()
+    assert "diverged" not in DeletableCluster.observe(world).read_prompt()
     world.kill(3)
     instance = get_entry_instance(world.member_entries[2])
     divergence = Divergence("etcd-3", instance, "ahead", revision=10**6, snapshot=saved_as)
     history = HealthHistory(world.etcd.cluster_id, divergences=(divergence,))
     world.bucket.write_health_history(events.STATE_PREFIX, history)
-    assert ("diverged data of etcd-3" in DeletableAccount.observe(world).read_prompt()) == (not saved_as)
+    assert ("diverged data of etcd-3" in DeletableCluster.observe(world).read_prompt()) == (not saved_as)
 
 
 @pytest.mark.parametrize("days", [0, 2])
@@ -107,9 +106,9 @@ def test_promised_copy_is_made_after_the_data_of_a_failed_repair_has_expired(day
     with pytest.raises(Exception, match="could not install etcd"):
         repair(world)
     pass_days(world, days, {"ClusterName": "etcd", "SnapshotRetentionDays": "14"})
-    account = DeletableAccount.observe(world)
-    assert "keeps its newest snapshot forever" in account.read_prompt()
-    older_prompt = replace(account, release="0.12.0").read_prompt()
+    cluster = DeletableCluster.observe(world)
+    assert "keeps its newest snapshot forever" in cluster.read_prompt()
+    older_prompt = replace(cluster, release="0.12.0").read_prompt()
     assert ("gets no last snapshot" if days else "forever") in older_prompt
     assert "obsolete" not in older_prompt
     world.send_cluster_event(world.member_entries, action="Delete")

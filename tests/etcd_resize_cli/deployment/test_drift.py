@@ -13,7 +13,7 @@ from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.drift import Drift, describe_next_sam_deploy
 from etcd_resize_cli.global_options import GlobalOptions
 from playground.host.tools import ROOT
-from tests.support.fakes.account import FakeAccount
+from tests.support.account.clusters import create_account
 
 SAMCONFIG = """version = 0.1
 [staging.deploy.parameters]
@@ -136,8 +136,9 @@ def test_status_prints_the_note_on_standard_error(
     words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     extend_shipped_file(RESIZED)
-    assert FakeAccount("etcd").run_command("status", *words) == 0
+    assert create_account("etcd").run_command("status", *words) == 0
+    program = "etcd-resize --stack etcd" if "--config-env" in words else "etcd-resize"
     assert (
-        "from 1 to 5. To preview that, run etcd-resize deploy --config-env default --dry-run\n"
+        f"from 1 to 5. To preview that, run {program} deploy --config-env default --dry-run\n"
         in capsys.readouterr().err
     )

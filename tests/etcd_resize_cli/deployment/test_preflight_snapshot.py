@@ -3,34 +3,27 @@
 from __future__ import annotations
 
 import gzip
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
+from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize_cli.deployment.preflight import run_preflight_checks
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.restore_source import SNAPSHOT_URI, FakeS3Client
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED
+from tests.support.fakes.restore_source import SNAPSHOT_URI
 from tests.support.fakes.snapshots import PAGE_BYTES, build_snapshot
 
 
 def check_file(content: bytes, uri: str = SNAPSHOT_URI, *, is_new_stack: bool = True) -> int:
     """Run the preflight checks with a file in S3, and return how many of its bytes they have read."""
-    lengths = []
-
-    def get_object(**request: str) -> dict[str, Any]:
-        first, last = map(int, request["Range"].removeprefix("bytes=").split("-"))
-        if first >= len(content):
-            raise ClientError({"Error": {"Code": "InvalidRange"}}, "GetObject")
-        response = FakeS3Client(content).get_object(**request)
-        lengths.append(len(content[first : last + 1]))
-        return response
-
-    account, parameters = Mock(), {"RestoreFrom": uri}
-    account.client("s3").get_object = get_object
-    run_preflight_checks(account, "etcd", parameters, {} if is_new_stack else parameters, print)
-    return sum(lengths)
+    account, parameters = FakeAccount(), {"RestoreFrom": uri}
+    account.s3.add_object(*parse_s3_uri(SNAPSHOT_URI), content)
+    if uri.startswith("s3://denied/"):
+        account.responses["get_object"] = ACCESS_DENIED
+    run_preflight_checks(account.connect(), "etcd", parameters, {} if is_new_stack else parameters, print)
+    requests = [request for request in account.list_requests("get_object") if request["Bucket"] != "denied"]
+    return sum(len(account.s3.get_object(request)["Body"].read()) for request in requests)
 
 
 @pytest.mark.parametrize(

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
-from botocore.exceptions import ClientError
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.planning.dns import build_dns_records
 from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import preflight
 from etcd_resize_cli.stack_parameters import StackParameters
+from tests.support.account.fake_account import FakeAccount
 
 
 @pytest.mark.parametrize(
@@ -26,39 +23,35 @@ from etcd_resize_cli.stack_parameters import StackParameters
     ],
 )
 def test_only_the_zone_of_the_failed_stack_is_ignored(
-    monkeypatch: pytest.MonkeyPatch, status: str | None, own_zone: str | None, *, is_refused: bool
+    account: FakeAccount, status: str | None, own_zone: str | None, *, is_refused: bool
 ) -> None:
-    monkeypatch.setattr(preflight, "find_stack", lambda *_: status and Stack("etcd", "arn", status, {}, {}))
-    account = Mock()
-    account.client().list_hosted_zones_by_vpc.return_value = {
-        "HostedZoneSummaries": [{"Name": "etcd.internal.", "HostedZoneId": "Z1"}]
-    }
+    account.route53.dns.create_zone("Z1", "etcd.internal")
+    if status:
+        account.cloudformation.add_stack(status=status)
     resource = {"ResourceType": "AWS::Route53::HostedZone", "ResourceStatus": "DELETE_FAILED"} | (
         {"PhysicalResourceId": own_zone} if own_zone else {}
     )
-    account.client().get_paginator().paginate.return_value = [{"StackResourceSummaries": [resource]}]
+    account.responses["list_stack_resources"] = {"StackResourceSummaries": [resource]}
     problems = preflight._check_dns_conflicts(
-        account, "etcd", StackParameters({"Domain": "", "VpcId": "vpc-1"}), StackParameters()
+        account.connect(), "etcd", StackParameters({"Domain": "", "VpcId": "vpc-1"}), StackParameters()
     )
     assert [problem.text for problem in problems] == [
         "the VPC has a hosted zone etcd.internal already"
     ] * is_refused
 
 
-def check_move_into_own_zone(
-    monkeypatch: pytest.MonkeyPatch, zone_name: str, records: list[DnsRecord]
-) -> list[Problem]:
+def check_move_into_own_zone(zone_name: str, records: list[DnsRecord]) -> list[Problem]:
     """Return the problems of a move out of the user's zone, which has this name and these records."""
-    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
-    account = Mock()
-    account.client().list_hosted_zones_by_vpc.return_value = {
-        "HostedZoneSummaries": [{"Name": zone_name, "HostedZoneId": "Z1"}]
-    }
-    account.client().get_paginator().paginate.return_value = [{"ResourceRecordSets": records}]
+    account = FakeAccount()
+    account.route53.dns.create_zone("Z1", zone_name.rstrip("."))
+    account.responses["list_resource_record_sets"] = {"ResourceRecordSets": records}
     before = {"Domain": "etcd.corp", "HostedZoneId": "Z1", "VpcId": "vpc-1"}
     return [
         *preflight._check_dns_conflicts(
-            account, "etcd", StackParameters({**before, "HostedZoneId": ""}), StackParameters(before)
+            account.connect(),
+            "etcd",
+            StackParameters({**before, "HostedZoneId": ""}),
+            StackParameters(before),
         )
     ]
 
@@ -76,11 +69,11 @@ def check_move_into_own_zone(
     ],
 )
 def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
-    monkeypatch: pytest.MonkeyPatch, zone_name: str, other_name: str, expected: str
+    zone_name: str, other_name: str, expected: str
 ) -> None:
     records = build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "blue", "10.0.0.1"), tls=True)
     records += [{"Name": other_name, "Type": "A"}] if other_name else []
-    problems = check_move_into_own_zone(monkeypatch, zone_name, records)
+    problems = check_move_into_own_zone(zone_name, records)
     assert [expected in str(problem) for problem in problems] == [True] * bool(expected)
 
 
@@ -89,33 +82,23 @@ def test_move_into_the_stacks_own_zone_is_checked_although_the_domain_stays(
     [("b.etcd.corp", "etcd-1", "etcd-1.b.etcd.corp"), ("etcd.corp", "orders-1", "orders-1.etcd.corp")],
 )
 def test_move_into_the_stacks_own_zone_is_refused_if_it_would_hide_another_cluster(
-    monkeypatch: pytest.MonkeyPatch, domain: str, member_name: str, hidden_name: str
+    domain: str, member_name: str, hidden_name: str
 ) -> None:
     records = [
         *build_dns_records(MemberNames("Z1", "etcd.corp", "etcd-1", "green", "10.0.0.1"), tls=True),
         *build_dns_records(MemberNames("Z1", domain, member_name, "blue", "10.0.0.2"), tls=True),
     ]
-    (problem,) = check_move_into_own_zone(monkeypatch, "corp.", records)
+    (problem,) = check_move_into_own_zone("corp.", records)
     assert f"would hide {hidden_name} of the zone corp" in problem.text
 
 
 def test_zone_whose_records_cannot_be_listed_is_reported_and_the_next_zone_is_checked(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    account: FakeAccount, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(preflight, "find_stack", lambda *_: None)
-    account = Mock()
-    account.client().list_hosted_zones_by_vpc.return_value = {
-        "HostedZoneSummaries": [
-            {"Name": "internal.", "HostedZoneId": "Z1"},
-            {"Name": "etcd.internal.", "HostedZoneId": "Z2"},
-        ]
-    }
-    account.client().get_paginator().paginate.side_effect = ClientError(
-        {"Error": {"Code": "Throttling", "Message": "Rate exceeded"}}, "ListResourceRecordSets"
-    )
-    denials.reset()
+    account.route53.dns.create_zone("Z1", "internal").error_code = "Throttling"
+    account.route53.dns.create_zone("Z2", "etcd.internal")
     (problem,) = preflight._check_dns_conflicts(
-        account, "etcd", StackParameters({"Domain": "", "VpcId": "vpc-1"}), StackParameters()
+        account.connect(), "etcd", StackParameters({"Domain": "", "VpcId": "vpc-1"}), StackParameters()
     )
     denials.warn_about_skipped_steps()
     assert problem.text == "the VPC has a hosted zone etcd.internal already"

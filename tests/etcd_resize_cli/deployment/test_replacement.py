@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import io
 import json
-from typing import Any, cast
-from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
 from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.replacement import ReplacementMarkers
 from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, build_error
 
 OUTPUTS = {
     "ReplaceOne": "Replace1=green Replace2=green Replace3=blue",
@@ -25,34 +22,17 @@ OUTPUTS = {
 }
 
 
-class FakeStoredSettingsAccount:
-    """A fake account whose stored settings record 7 as the number of the last replacement.
-
-    If ``error`` is given, reading the settings raises that error instead.
-    """
-
-    def __init__(self, error: Exception | None = None) -> None:
-        self._error = error
-
-    def client(self, _: str) -> FakeStoredSettingsAccount:
-        return self
-
-    def get_object(self, **request: str) -> dict[str, Any]:
-        assert request == {"Bucket": "b", "Key": "etcd/stacks/prod/settings.json"}
-        if self._error:
-            raise self._error
-        settings = StoredSettings("arn", (), markers=ReplacementMarkers(last_automatic_number=7))
-        return {"Body": io.BytesIO(json.dumps(to_dict(settings)).encode()), "ETag": "version"}
-
-
 def get_replacement_parameters(
-    *names: str, parameters: dict[str, str], bucket: FakeStoredSettingsAccount | None = None
+    *names: str, parameters: dict[str, str], error: Exception | None = None
 ) -> dict[str, str]:
     """Return the parameter changes that replace the named members, or all members if none is named."""
+    account = FakeAccount()
+    settings = StoredSettings("arn", (), markers=ReplacementMarkers(last_automatic_number=7))
+    account.s3.add_object("b", "etcd/stacks/prod/settings.json", json.dumps(to_dict(settings)).encode())
+    if error:
+        account.responses["get_object"] = error
     stack = Stack("prod", "arn", "UPDATE_COMPLETE", parameters, OUTPUTS)
-    return replacement.build_replacement_parameters(
-        cast("Account", bucket or FakeStoredSettingsAccount()), stack, names
-    )
+    return replacement.build_replacement_parameters(account.connect(), stack, names)
 
 
 def test_a_replacement_has_a_higher_number_than_all_earlier_ones() -> None:
@@ -82,17 +62,20 @@ def test_unknown_member_and_missing_settings_are_errors() -> None:
         get_replacement_parameters(
             "etcd-1",
             parameters={"AutomaticReplacement": ""},
-            bucket=FakeStoredSettingsAccount(ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")),
+            error=build_error("NoSuchKey"),
         )
 
 
-def test_missing_state_is_unknown_instead_of_empty() -> None:
-    account = Mock()
-    account.client("s3").get_object.side_effect = ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
-    assert replacement.try_read_state(account, Stack("prod", "arn", "UPDATE_COMPLETE", {}, OUTPUTS)) is None
+def test_missing_state_is_unknown_instead_of_empty(account: FakeAccount) -> None:
+    account.s3.create_bucket({"Bucket": "b"})
+    assert (
+        replacement.try_read_state(account.connect(), Stack("prod", "arn", "UPDATE_COMPLETE", {}, OUTPUTS))
+        is None
+    )
 
 
 def test_a_user_who_may_not_read_the_bucket_can_still_replace_a_member() -> None:
-    denied = FakeStoredSettingsAccount(ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject"))
     parameters = {"AutomaticReplacement": "3-1"}
-    assert get_replacement_parameters("etcd-2", parameters=parameters, bucket=denied) == {"Replace2": "green"}
+    assert get_replacement_parameters("etcd-2", parameters=parameters, error=ACCESS_DENIED) == {
+        "Replace2": "green"
+    }

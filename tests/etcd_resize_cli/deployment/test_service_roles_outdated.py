@@ -8,13 +8,12 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws import format_tags
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.roles import OUTDATED_ROLE_PROBLEM
 from etcd_resize_cli.cloud.stacks import Stack
@@ -28,32 +27,34 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, Document
 from tests.support.fakes.situations import parse_situation
 
-IAM = "arn:aws:iam::123456789012"
+IAM = "arn:aws:iam::000000000000"
 ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"
 BOUNDARY, OWN_BOUNDARY = f"{IAM}:policy/etcd-resize-functions", f"{IAM}:policy/company"
 NEEDS_21 = {"Metadata": {"EtcdResize": {"ServiceRoleRevision": 21}}}
 RELEASE_0_6 = {"Resources": {"Settings": {"Properties": {"Release": "0.6.0"}}}}
 
 
-@pytest.fixture(autouse=True)
-def _without_a_service_role() -> None:
-    """Override the fixture of conftest.py, because these accounts have a role."""
-
-
 def make_stack(role: str = ROLE, boundary: str = BOUNDARY) -> Stack:
     parameters = {"PermissionsBoundary": boundary, AUTOMATIC_REPLACEMENT_PARAMETER: ""}
-    return Stack("etcd", "arn", "UPDATE_COMPLETE", parameters, {}, {"RoleARN": role} if role else {})
+    return Stack(
+        "etcd", "arn:stack/etcd/1", "UPDATE_COMPLETE", parameters, {}, {"RoleARN": role} if role else {}
+    )
 
 
-def make_account(revision: int, template: dict[str, Any], boundary: str = BOUNDARY) -> Mock:
-    account = Mock()
-    tags = {"revision": str(revision), "boundary": boundary, "stack": "arn"}
-    role = {"Arn": ROLE, "Tags": format_tags({f"etcd-resize:{key}": value for key, value in tags.items()})}
-    account.client().get_role.return_value = {"Role": role}
-    account.client().get_template.return_value = {"TemplateBody": template}
-    return account
+def make_account(
+    revision: int, template: Document, boundary: str = BOUNDARY, denied_call: str = ""
+) -> Account:
+    account, stack = FakeAccount(), make_stack()
+    account.iam.add_service_role(revision=str(revision), boundary=boundary, stack="arn")
+    account.cloudformation.add_stack(
+        stack.id, parameters={**stack.parameters}, details={**stack.options}, template=template
+    )
+    account.responses = {denied_call: ACCESS_DENIED}
+    return account.connect()
 
 
 @pytest.mark.parametrize(
@@ -87,8 +88,7 @@ def test_role_counts_only_if_the_stack_uses_it_or_its_boundary() -> None:
 
 @pytest.mark.parametrize("call", ["get_role", "get_template"])
 def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> None:
-    account = make_account(17, RELEASE_0_6)
-    getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
+    account = make_account(17, RELEASE_0_6, denied_call=call)
     assert find_outdated_role_problem(account, make_stack()) is None
     check_release_0_6_boundary_allows_upload(account, make_stack())
 
@@ -103,7 +103,7 @@ def test_status_names_the_command_that_updates_the_role() -> None:
 
 
 def make_recovery(
-    monkeypatch: pytest.MonkeyPatch, account: Mock, preview: RecoveryPreview
+    monkeypatch: pytest.MonkeyPatch, account: Account, preview: RecoveryPreview
 ) -> tuple[Recovery, io.StringIO, Mock]:
     """Return a recovery whose function reports this preview, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
@@ -163,10 +163,7 @@ def test_restore_on_release_0_6_is_refused_before_anything_stops_if_its_upload_w
     stop.assert_not_called()
 
 
-def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(service_roles, "find_stack", lambda *_: make_stack())
+def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps() -> None:
     assert (
         service_roles.choose_service_role_and_prepare_stack(
             StackChanger(make_account(17, {}), "etcd", Console())

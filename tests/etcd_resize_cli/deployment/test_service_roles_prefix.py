@@ -8,15 +8,13 @@ from typing import Any, cast
 from unittest.mock import ANY, Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
-from etcd_resize.aws import format_tags
 from etcd_resize_cli import prompt
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud import networks, roles, uploads
+from etcd_resize_cli.cloud import roles, uploads
 from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import preflight, role_stacks, service_roles, terraform
+from etcd_resize_cli.deployment import role_stacks, service_roles, terraform
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
@@ -24,20 +22,17 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import restore, role
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from playground.host.tools import ROOT
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, Document, build_error
 from tests.support.checkout.doc_pages import read_commands_inline
 
-IAM = "arn:aws:iam::123456789012"
+IAM = "arn:aws:iam::000000000000"
 DEFAULT_ROLE, ORDERS_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/etcd-resize-orders"
 DEFAULT = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions"}
 ORDERS = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions-orders", "RolePrefix": "orders"}
 
 
-@pytest.fixture(autouse=True)
-def _without_a_service_role() -> None:
-    """Override the fixture of conftest.py, because these accounts have roles."""
-
-
-def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> Mock:
+def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> FakeAccount:
     """Return an account with the default role, a role for ``orders``, and a foreign role with a similar name."""
     common = {"revision": str(role_stacks.get_bundled_role_revision()), "stack": "arn"}
     tags_by_role = {
@@ -51,18 +46,15 @@ def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> Mock:
         "etcd-resize-deployer": {},
     }
 
-    def get_role(RoleName: str) -> dict[str, Any]:  # noqa: N803 - boto3's name
-        if RoleName not in tags_by_role:
-            raise ClientError({"Error": {"Code": error_code}}, "GetRole")
-        tags = {f"etcd-resize:{key}": value for key, value in tags_by_role[RoleName].items()}
-        return {"Role": {"Arn": f"{IAM}:role/{RoleName}", "Tags": format_tags(tags)}}
+    def refuse_unknown_role(operation: str, request: Document) -> None:
+        if operation == "get_role" and request["RoleName"] not in tags_by_role:
+            raise build_error(error_code)
 
-    account = Mock()
-    account.client().get_role = get_role
-    account.client().get_paginator().paginate.return_value = [
-        {"Roles": [{"RoleName": name} for name in tags_by_role]}
-    ]
-    account.client().get_template.return_value = {
+    account = FakeAccount()
+    for name, tags in tags_by_role.items():
+        account.iam.add_service_role(name, **tags)
+    account.before_call = refuse_unknown_role
+    account.responses["get_template"] = {
         "TemplateBody": {"Metadata": {"EtcdResize": {"ServiceRoleRevision": 2}}}
     }
     return account
@@ -73,18 +65,20 @@ def make_stack(parameters: Mapping[str, str], role: str, status: str = "UPDATE_C
 
 
 def prepare_deploy(
-    monkeypatch: pytest.MonkeyPatch,
     name: str,
     *,
     stack: Stack | None = None,
     role: str = "",
-    account: Mock | None = None,
+    account: FakeAccount | None = None,
     **requested: str,
 ) -> tuple[str, dict[str, str]]:
     """Return the role and the parameters with which ``deploy`` would change a stack."""
-    monkeypatch.setattr(service_roles, "find_stack", lambda *_: stack)
-    monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
-    changer = StackChanger(account or make_account(), name, Mock(), role)
+    account = account or make_account()
+    if stack:
+        account.cloudformation.add_stack(
+            name, stack.status, parameters={**stack.parameters}, details={**stack.options}
+        )
+    changer = StackChanger(account.connect(), name, Mock(), role)
     changer, parameters = service_roles.choose_service_role_and_prepare_stack(changer, requested)
     return changer.role, parameters
 
@@ -98,93 +92,81 @@ def prepare_deploy(
 )
 def test_malformed_long_or_overlapping_prefix_is_refused(prefix: str) -> None:
     with pytest.raises(CommandError, match="the prefix "):
-        role.run(make_account(), "etcd", build_parser().parse_args(["role", f"--prefix={prefix}"]))
+        role.run(make_account().connect(), "etcd", build_parser().parse_args(["role", f"--prefix={prefix}"]))
 
 
 @pytest.mark.parametrize("prefix", ["x" * 20, "etcd-prod", "my-orders", "deployer", "ordeal-", "orders"])
 def test_other_prefixes_are_accepted(prefix: str) -> None:
     assert find_prefix_error(prefix) == ""
-    role_stacks.require_unused_prefix(make_account(), prefix)
+    role_stacks.require_unused_prefix(make_account().connect(), prefix)
 
 
 @pytest.mark.parametrize("name", ["orders", "orders2", "orders-with-a-name-of-more-than-twenty"])
-def test_new_stack_gets_the_role_of_its_prefix(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    assert prepare_deploy(monkeypatch, name) == (ORDERS_ROLE, ORDERS)
-    assert prepare_deploy(monkeypatch, name, role=ORDERS_ROLE) == (ORDERS_ROLE, ORDERS)
-    assert prepare_deploy(monkeypatch, name, role="etcd-resize") == (DEFAULT_ROLE, DEFAULT)
+def test_new_stack_gets_the_role_of_its_prefix(name: str) -> None:
+    assert prepare_deploy(name) == (ORDERS_ROLE, ORDERS)
+    assert prepare_deploy(name, role=ORDERS_ROLE) == (ORDERS_ROLE, ORDERS)
+    assert prepare_deploy(name, role="etcd-resize") == (DEFAULT_ROLE, DEFAULT)
 
 
 @pytest.mark.parametrize("name", ["etcd", "order", "my-orders", "Orders", "deployer"])
 @pytest.mark.parametrize("error_code", ["NoSuchEntity", "AccessDenied"])
-def test_other_new_stacks_get_the_default_role(
-    monkeypatch: pytest.MonkeyPatch, name: str, error_code: str
-) -> None:
-    assert prepare_deploy(monkeypatch, name, account=make_account(error_code)) == (DEFAULT_ROLE, DEFAULT)
+def test_other_new_stacks_get_the_default_role(name: str, error_code: str) -> None:
+    assert prepare_deploy(name, account=make_account(error_code)) == (DEFAULT_ROLE, DEFAULT)
     with pytest.raises(CommandError, match="only stacks whose names begin with orders"):
-        prepare_deploy(monkeypatch, name, role=ORDERS_ROLE)
+        prepare_deploy(name, role=ORDERS_ROLE)
 
 
-def test_account_with_only_a_prefix_role_is_not_advised_to_create_the_default_role(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_account_with_only_a_prefix_role_is_not_advised_to_create_the_default_role() -> None:
     account, console = make_account(), Mock()
-    account.get_seconds_until_credentials_expire.return_value = None
-    monkeypatch.setattr(roles, "describe_role", lambda *_: None)
-    monkeypatch.setattr(roles, "list_role_prefixes", lambda _: ["orders"])
-    for module in (service_roles, terraform):
-        monkeypatch.setattr(module, "find_stack", lambda *_: None)
-    monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
-    monkeypatch.setattr(networks, "choose_network_parameters", lambda *_: ({}, []))
-
-    service_roles.choose_service_role_and_prepare_stack(StackChanger(account, "etcd", console), {})
+    del account.iam.roles["etcd-resize"]
+    service_roles.choose_service_role_and_prepare_stack(StackChanger(account.connect(), "etcd", console), {})
     with pytest.raises(CommandError) as refusal:
-        terraform.upload_release_and_generate_terraform_config(account, "etcd", "", print)
+        terraform.upload_release_and_generate_terraform_config(account.connect(), "etcd", "", print)
 
     for advice in (console.print.call_args.args[0], str(refusal.value)):
         assert "whose names begin with orders" in advice
         assert roles.ROLE_COMMAND not in advice
 
 
-def test_existing_stacks_keep_their_role_and_cannot_be_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_stacks_keep_their_role_and_cannot_be_moved() -> None:
     old, new = make_stack(DEFAULT, DEFAULT_ROLE), make_stack(ORDERS, ORDERS_ROLE)
-    assert prepare_deploy(monkeypatch, old.name, stack=old) == ("", {})
-    assert prepare_deploy(monkeypatch, new.name, stack=new) == ("", {"RolePrefix": "orders"})
+    assert prepare_deploy(old.name, stack=old) == ("", {})
+    assert prepare_deploy(new.name, stack=new) == ("", {"RolePrefix": "orders"})
     moves: list[tuple[Stack, dict[str, Any]]] = [
         *((old, {"role": ORDERS_ROLE}), (old, {"RolePrefix": "orders"})),
         *((new, {"role": DEFAULT_ROLE}), (new, {"RolePrefix": ""})),
     ]
     for stack, change in moves:
         with pytest.raises(CommandError, match="cannot move"):
-            prepare_deploy(monkeypatch, stack.name, stack=stack, **change)
+            prepare_deploy(stack.name, stack=stack, **change)
 
 
-def test_new_stack_does_not_inherit_the_boundary_of_another_role(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_stack_does_not_inherit_the_boundary_of_another_role() -> None:
     for parameters, arn in ((DEFAULT, DEFAULT_ROLE), (ORDERS, ORDERS_ROLE)):
         failed = make_stack(parameters, arn, "ROLLBACK_COMPLETE")
-        assert prepare_deploy(monkeypatch, failed.name, stack=failed) == (ORDERS_ROLE, ORDERS)
+        assert prepare_deploy(failed.name, stack=failed) == (ORDERS_ROLE, ORDERS)
     lost_parameters: dict[str, Any] = ORDERS
-    assert prepare_deploy(monkeypatch, "etcd", **lost_parameters) == (
+    assert prepare_deploy("etcd", **lost_parameters) == (
         DEFAULT_ROLE,
         {**DEFAULT, "RolePrefix": ""},
     )
     with pytest.raises(CommandError, match="leave out PermissionsBoundary"):
-        prepare_deploy(monkeypatch, "orders", PermissionsBoundary=f"{IAM}:policy/company")
+        prepare_deploy("orders", PermissionsBoundary=f"{IAM}:policy/company")
 
 
-def test_refusal_names_the_command_that_extends_the_role(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusal_names_the_command_that_extends_the_role() -> None:
     requested: dict[str, Any] = {"BaseUserData": "s3://config/base.yaml", "SnapshotCopyBucket": "copies"}
     with pytest.raises(CommandError) as refusal:
-        prepare_deploy(monkeypatch, "orders", account=make_account(Buckets="one two"), **requested)
+        prepare_deploy("orders", account=make_account(Buckets="one two"), **requested)
     assert (
         refusal.value.command == "etcd-resize role --prefix orders Buckets=one,two,config CopyBuckets=copies"
     )
     extended = make_account(Buckets="one two config", CopyBuckets="copies")
-    assert prepare_deploy(monkeypatch, "orders", account=extended, **requested)[0] == ORDERS_ROLE
-    assert prepare_deploy(monkeypatch, "etcd", **requested)[0] == DEFAULT_ROLE
+    assert prepare_deploy("orders", account=extended, **requested)[0] == ORDERS_ROLE
+    assert prepare_deploy("etcd", **requested)[0] == DEFAULT_ROLE
 
 
 def test_restore_checks_the_role_before_it_downloads_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restore, "find_stack", lambda *_: None)
     monkeypatch.setattr(
         restore.lease_preview, "download_snapshot_and_print_lease_preview", download := Mock()
     )
@@ -193,28 +175,31 @@ def test_restore_checks_the_role_before_it_downloads_the_snapshot(monkeypatch: p
         build_parser().parse_args(shlex.split("restore s3://imports/monday.db")),
     )
     with pytest.raises(CommandError, match=r"does not allow RestoreFrom=s3://imports/monday\.db"):
-        restore.run(account, "orders", arguments)
+        restore.run(account.connect(), "orders", arguments)
     download.assert_not_called()
 
 
 def test_status_checks_the_revision_of_the_stacks_own_role() -> None:
     account = make_account(revision="1")
-    assert find_outdated_role_problem(account, make_stack(ORDERS, ORDERS_ROLE)) == roles.OUTDATED_ROLE_PROBLEM
-    assert find_outdated_role_problem(account, make_stack(DEFAULT, DEFAULT_ROLE)) is None
-
-
-def run_role(monkeypatch: pytest.MonkeyPatch, account: Mock, *words: str, has_default: bool = False) -> Mock:
-    """Run ``role`` in an account that may lack the default role, and return the mock that deploys a role."""
-    describe, deploy = roles.describe_role, Mock(return_value=Mock(arn=DEFAULT_ROLE))
-    monkeypatch.setattr(
-        roles, "describe_role", lambda _, prefix: describe(account, prefix) if prefix or has_default else None
+    assert (
+        find_outdated_role_problem(account.connect(), make_stack(ORDERS, ORDERS_ROLE))
+        == roles.OUTDATED_ROLE_PROBLEM
     )
+    assert find_outdated_role_problem(account.connect(), make_stack(DEFAULT, DEFAULT_ROLE)) is None
+
+
+def run_role(
+    monkeypatch: pytest.MonkeyPatch, account: FakeAccount, *words: str, has_default: bool = False
+) -> Mock:
+    """Run ``role`` in an account that may lack the default role, and return the mock that deploys a role."""
+    deploy = Mock(return_value=Mock(arn=DEFAULT_ROLE))
+    if not has_default:
+        del account.iam.roles["etcd-resize"]
     monkeypatch.setattr(role_stacks, "create_or_update_role", deploy)
     monkeypatch.setattr(role_stacks, "list_isolation_warnings", lambda *_: [])
     monkeypatch.setattr(uploads, "ensure_upload_bucket", lambda *_: "uploads")
-    monkeypatch.setattr(preflight, "collect_preflight_warnings", lambda *_: [])
     arguments = build_parser().parse_args(words)
-    assert role.run(account, read_global_options(arguments).stack or "etcd", arguments) == 0
+    assert role.run(account.connect(), read_global_options(arguments).stack or "etcd", arguments) == 0
     return deploy
 
 
@@ -247,9 +232,7 @@ def test_plain_role_warns_only_if_it_is_known_to_widen_the_permissions(
 ) -> None:
     account = make_account()
     if not has_default:
-        account.client().get_paginator.side_effect = ClientError(
-            {"Error": {"Code": "AccessDenied"}}, "ListRoles"
-        )
+        account.responses["list_roles"] = ACCESS_DENIED
     run_role(monkeypatch, account, "role", has_default=has_default)
     assert tuple(capsys.readouterr()) == (f"--role-arn {DEFAULT_ROLE}\n", "")
 

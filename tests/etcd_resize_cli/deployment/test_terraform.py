@@ -6,20 +6,15 @@ The tests in tests/stack run the real Terraform.
 from __future__ import annotations
 
 from dataclasses import replace
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.roles import ServiceRole
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles, terraform
 from etcd_resize_cli.deployment.drift import Drift
 from etcd_resize_cli.errors import CommandError
-
-if TYPE_CHECKING:
-    from etcd_resize_cli.cloud.account import Account
+from tests.support.account.fake_account import FakeAccount
 
 TERRAFORM_STACK_PARAMETERS = {
     "ManagedBy": "terraform",
@@ -92,12 +87,12 @@ def test_warning_lists_each_changed_line_and_escapes_interpolation() -> None:
     ],
 )
 def test_configuration_is_refused_if_its_first_apply_would_fail(
-    stack: Stack, role: ServiceRole | None, vpc: str, remedy: str, monkeypatch: pytest.MonkeyPatch
+    account: FakeAccount, stack: Stack, role: ServiceRole | None, vpc: str, remedy: str
 ) -> None:
-    monkeypatch.setattr(terraform, "find_stack", lambda *_: stack)
-    monkeypatch.setattr(terraform, "require_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(roles, "find_service_role", lambda *_: role)
+    account.cloudformation.add_stack(
+        status=stack.status, parameters={**stack.parameters}, details={**stack.options}
+    )
+    if role:
+        account.iam.add_service_role(boundary=role.boundary, revision=str(role.revision), stack=role.stack_id)
     with pytest.raises(CommandError, match=remedy):
-        terraform.upload_release_and_generate_terraform_config(
-            cast("Account", SimpleNamespace()), "etcd", vpc, print
-        )
+        terraform.upload_release_and_generate_terraform_config(account.connect(), "etcd", vpc, print)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import cast
 from unittest.mock import Mock
 
 import pytest
@@ -11,12 +10,12 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.etcd import releases
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import replacement, upgrade_checks
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import upgrade as upgrade_command
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.health_reports import build_health_report, build_member, build_problems
 
 CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
@@ -58,7 +57,7 @@ def run_upgrade(
     )
     monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {"Members": "green"})
     assert (
-        upgrade_command.run(cast("Account", None), "etcd", build_parser().parse_args(command_line.split()))
+        upgrade_command.run(FakeAccount().connect(), "etcd", build_parser().parse_args(command_line.split()))
         == 0
     )
     return versions, messages
@@ -139,7 +138,7 @@ def test_upgrade_is_refused_if_etcd_comes_from_a_mirror(mirror: str, monkeypatch
     )
     monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
     with pytest.raises(CommandError, match=f"replace --all {mirror}=…"):
-        upgrade_command.run(cast("Account", None), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
+        upgrade_command.run(FakeAccount().connect(), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
 
 
 def test_upgrade_with_v2_api_is_refused_before_the_intermediate_3_5_step(

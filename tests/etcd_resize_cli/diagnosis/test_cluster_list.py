@@ -14,26 +14,29 @@ import pytest
 from etcd_resize_cli.diagnosis import cluster_list
 from playground.host.waiting import wait_until
 from scripts.release import read_version
-from tests.support.fakes.account import (
-    ACCESS_DENIED,
-    FakeAccount,
-)
+from tests.support.account.clusters import add_cluster, create_account
+from tests.support.account.services import ACCESS_DENIED
 
 
 def test_list_prints_each_cluster_but_not_its_parent_stack(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert FakeAccount("orders", "parent", "etcd").run_command("list") == 0
+    account = create_account("orders", "etcd")
+    add_cluster(account, "parent").template = {"Resources": {}}
+    assert account.run_command("list") == 0
     assert [line.split() for line in capsys.readouterr().out.splitlines()[1:]] == [
         [name, "eu-west-1", "1", "healthy", "3.6.17", read_version(), "10", "minutes"]
         for name in ("etcd", "orders")
     ]
-    assert FakeAccount().run_command("list") == 0
+    assert create_account().run_command("list") == 0
     assert capsys.readouterr().out == "There is no cluster in eu-west-1.\n"
 
 
 def test_denied_region_does_not_hide_other_regions(capsys: pytest.CaptureFixture[str]) -> None:
-    assert FakeAccount("etcd").run_command("list", "--all-regions", "--json") == 1
+    account = create_account("etcd")
+    account.regions |= {region: create_account("far", region=region) for region in ("us-west-2", "forbidden")}
+    account.regions["forbidden"].responses["describe_stacks"] = ACCESS_DENIED
+    assert account.run_command("list", "--all-regions", "--json") == 1
     printed = capsys.readouterr()
     rows = [(row["region"], row["stack"], row["snapshot_age"]) for row in json.loads(printed.out)]
     assert rows == [("eu-west-1", "etcd", 600), ("us-west-2", "far", 600)]
@@ -44,7 +47,7 @@ def test_unresponsive_cluster_does_not_delay_other_clusters(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_list, "FIRST_BATCH_TIMEOUT_SECONDS", 0.2)
-    cloud, printed = FakeAccount("dead", "etcd"), list[str]()
+    cloud, printed = create_account("dead", "etcd"), list[str]()
 
     def hang(_: str, request: dict[str, Any]) -> None:
         if request.get("FunctionName") == "dead-etcd-health":
@@ -54,6 +57,7 @@ def test_unresponsive_cluster_does_not_delay_other_clusters(
             )
             raise ACCESS_DENIED
 
+    cloud.uses_threads = True
     cloud.before_call = hang
     assert cloud.run_command("list", "--profile", "work") == 1
     (line,) = capsys.readouterr().out.splitlines()
@@ -90,9 +94,10 @@ def test_a_stack_without_a_cluster_shows_its_state(status: str, shown: str) -> N
 @pytest.mark.parametrize(("command", "clusters", "first"), [("list", 10, 11), ("status", 1, 2)])
 def test_calls_for_all_clusters_run_concurrently(command: str, clusters: int, first: int) -> None:
     """``first`` is the number of calls that discover the clusters. All other calls block until all have started."""
-    cloud = FakeAccount(*(f"etcd-{number}" for number in range(clusters)))
-    concurrent_calls = 4 * clusters if command == "list" else 6
+    cloud = create_account("etcd", *(f"etcd-{number}" for number in range(1, clusters)))
+    concurrent_calls = 5 * clusters if command == "list" else 7
     barrier = threading.Barrier(concurrent_calls, timeout=30)
+    cloud.uses_threads = True
     cloud.before_call = lambda operation, _: (
         operation in {"describe_stacks", "describe_stack_events", "get_template"} or barrier.wait()
     )

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from fnmatch import fnmatchcase
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import ANY
 
 import pytest
 
-from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags, parse_tags
+from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
 from etcd_resize.aws.vpc import NetworkInterfaces
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair import member_stacks
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import Document
+from tests.support.account.services.ec2 import InstanceRecord
+from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord
 
 ARN = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 CREATED_AT = datetime(2026, 1, 1, tzinfo=UTC)
@@ -48,32 +51,14 @@ def describe_instance(instance_id: str, stack: str, **fields: Any) -> dict[str, 
     }
 
 
-def build_account(*descriptions: dict[str, Any]) -> Mock:
-    """Return an account whose EC2 has these instances, and applies the filters of DescribeInstances."""
-
-    def matches(description: dict[str, Any], name: str, patterns: list[str]) -> bool:
-        interfaces = description.get("NetworkInterfaces", [{"PrivateIpAddresses": [description]}])
-        values = {
-            "instance-id": [description["InstanceId"]],
-            "instance-state-name": [description["State"]["Name"]],
-            "vpc-id": [description["VpcId"]],
-            "network-interface.addresses.private-ip-address": [
-                entry["PrivateIpAddress"]
-                for interface in interfaces
-                for entry in interface["PrivateIpAddresses"]
-            ],
-            **{f"tag:{key}": [value] for key, value in parse_tags(description).items()},
-        }
-        return any(fnmatchcase(value, pattern) for value in values.get(name, ()) for pattern in patterns)
-
-    def paginate(**query: Any) -> Iterator[dict[str, Any]]:
-        for description in descriptions:
-            if all(matches(description, entry["Name"], entry["Values"]) for entry in query["Filters"]):
-                yield {"Reservations": [{"Instances": [description]}]}
-
-    account = Mock()
-    account.client().get_paginator().paginate = paginate
-    return account
+def build_account(*descriptions: Document) -> Account:
+    """Return an account whose EC2 has instances with these descriptions."""
+    account = FakeAccount()
+    account.ec2.instances = {
+        entry["InstanceId"]: InstanceRecord(details={"BlockDeviceMappings": []} | entry)
+        for entry in descriptions
+    }
+    return account.connect()
 
 
 OWN = describe_instance("i-own", "etcd-Member1-ABCDEF123456", PrivateIpAddress=RECORD.address)
@@ -153,33 +138,34 @@ def test_status_shows_the_instance_of_another_stack_s_member_but_no_copy() -> No
 
 def test_copy_does_not_make_the_network_function_take_a_new_stack_for_an_existing_one() -> None:
     interfaces, copy = NetworkInterfaces(), describe_instance("i-foreign", "", VpcId="vpc-2")
-    interfaces._ec2 = build_account(copy).client()
+    interfaces._ec2 = build_account(copy).client("ec2")
     assert not interfaces.has_member_instances("arn:provider", STACK.id)
-    interfaces._ec2 = build_account(OWN, copy).client()
+    interfaces._ec2 = build_account(OWN, copy).client("ec2")
     assert interfaces.find_member_vpcs("arn:provider", STACK.id) == {"vpc-1"}
 
 
 def test_only_a_member_stack_that_this_stack_has_dropped_and_unprotected_is_deleted(
-    monkeypatch: pytest.MonkeyPatch,
+    account: FakeAccount,
 ) -> None:
-    monkeypatch.setattr(member_stacks, "get_stack", Mock())
-    monkeypatch.setattr(member_stacks, "build_retain_option", lambda *_: {})
-    monkeypatch.setattr(
-        member_stacks, "StackWatcher", lambda *_: Mock(wait_for_completion=lambda: "DELETE_COMPLETE")
-    )
     ages = {"etcd-Member1-OLDOLD": -1, "etcd-Member1-NEWNEW": 1, "other-Member1-NEWNEW": 1}
     ages |= {"etcd-Member2-VOTING": 1, "etcd-Member3-LISTED": 1}
-    summaries = [
-        {"StackId": ARN.format(name), "CreationTime": CREATED_AT + timedelta(days=days)}
-        for name, days in ages.items()
-    ]
-    resources = [{"PhysicalResourceId": ARN.format("etcd-Member3-LISTED")}]
-    monkeypatch.setattr(member_stacks, "list_stack_resources", lambda *_: resources)
-    monkeypatch.setattr(member_stacks, "list_owned_instance_ids", lambda _, __, name: [f"i-{name}"])
-    monkeypatch.setattr(member_stacks, "is_protection_enabled", lambda _, instance, __: "VOTING" in instance)
-    account = Mock()
-    account.client().get_paginator().paginate.return_value = [{"StackSummaries": summaries}]
-    assert member_stacks.delete_orphaned_member_stacks(account, STACK)
-    account.client().delete_stack.assert_called_once_with(
-        StackName=summaries[1]["StackId"], DeletionMode="STANDARD"
-    )
+    for name, days in ages.items():
+        created_at = CREATED_AT + timedelta(days=days)
+        stack = account.cloudformation.add_stack(
+            ARN.format(name), "DELETE_FAILED", details={"CreationTime": created_at}
+        )
+        account.ec2.instances[f"i-{name}"] = InstanceRecord(
+            stack_id=stack.id,
+            started_at=created_at.timestamp(),
+            is_protected="VOTING" in name,
+            details={"BlockDeviceMappings": []},
+        )
+    listed = ResourceRecord(STACK_TYPE, ARN.format("etcd-Member3-LISTED"))
+    account.cloudformation.add_stack(STACK.id, resources={"Member3": listed})
+    assert member_stacks.delete_orphaned_member_stacks(account.connect(), STACK)
+    (request,) = account.list_requests("delete_stack")
+    assert request == {
+        "StackName": ARN.format("etcd-Member1-NEWNEW"),
+        "DeletionMode": "STANDARD",
+        "ClientRequestToken": ANY,
+    }

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -11,13 +10,15 @@ import pytest
 from etcd_resize.errors import Problem
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud import config_folder, denials
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.deployment import change_sets
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands import defragment, why
-from tests.support.fakes import account
+from etcd_resize_cli.subcommands import defragment
+from tests.support.account.clusters import add_cluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED
 from tests.support.fakes.health_reports import build_health_report, build_member, build_problems
 from tests.support.fakes.situations import parse_situation
 
@@ -33,15 +34,11 @@ ADVICE = "etcd-3 is not a member of the cluster\n\nNext: etcd-resize --stack etc
 
 
 @pytest.fixture
-def observe(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Mock:
-    """Give the command a fake account, and return the mock that provides its situation."""
+def observe(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Give the command a cluster, and return the mock that provides its situation."""
     mock = Mock(return_value=REMOVED)
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(config_folder, "get_config_folder", lambda *_: tmp_path)
-    monkeypatch.setattr(account, "LATENCY_SECONDS", 0)
-    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account", lambda *_: account.FakeAccount("etcd"))
+    add_cluster(account)
     monkeypatch.setattr(observation, "observe_stack", lambda *_, **__: (mock(), []))
-    monkeypatch.setattr(why, "find_last_failures", lambda *_: [])
     return mock
 
 
@@ -64,7 +61,7 @@ def test_next_command_comes_with_its_own_finding(observe: Mock, capsys: pytest.C
     [
         HEALTHY,
         parse_situation({}, report_error=Problem("unknown", "the function has timed out")),
-        account.ACCESS_DENIED,
+        ACCESS_DENIED,
         KeyError("a bug"),
         KeyboardInterrupt(),
     ],
@@ -88,7 +85,7 @@ def test_diagnosis_without_a_result_changes_nothing(
     ("situation", "diagnosis", "command"),
     [
         (FULL, FULL, "replace --all QuotaBackendBytes="),
-        (FULL, account.ACCESS_DENIED, "status"),
+        (FULL, ACCESS_DENIED, "status"),
         (REMOVED, REMOVED, ""),
     ],
     ids=["full", "no diagnosis", "not full"],
@@ -131,7 +128,7 @@ def test_failed_update_ends_with_its_cause_and_then_the_advice(
 ) -> None:
     words = command.split()
     fail_update(monkeypatch, words[0])
-    observe.side_effect = [REMOVED, account.ACCESS_DENIED]
+    observe.side_effect = [REMOVED, ACCESS_DENIED]
     for expected in (f"the cause\n\n{ADVICE}", "the cause\n"):
         assert main(["--stack", "etcd", *words]) == 1
         assert capsys.readouterr().err == expected

@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 import logging
 import re
-import time
-from datetime import UTC, datetime
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.diagnosis.progress import CurrentStep, find_logged_step
-from tests.support.fakes.account import ACCESS_DENIED, FakeAccount
+from tests.support.account.clusters import add_cluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED
+from tests.support.account.services.logs import PROVIDER_LOG_GROUP
+from tests.support.account.services.stacks import ResourceRecord
 from tests.support.fakes.stack import FakeStack
 
 PLAN = "plan: 3 → 5 members (etcd-4, etcd-5): "
@@ -65,42 +65,22 @@ def test_the_functions_real_log_is_understood(caplog: pytest.LogCaptureFixture) 
     assert steps[-1] is None
 
 
-class UpdatingAccount(FakeAccount):
-    """An account whose stack is being updated. Its resources have had these statuses, the oldest first."""
-
-    def __init__(self, *changes: tuple[str, str]) -> None:
-        super().__init__("etcd")
-        self.changes = changes
-
-    def _call(self, operation: str, **request: Any) -> Any:
-        if operation == "filter_log_events":
-            self.before_call(operation, request)
-            return {"events": build_log((time.time() - 22, f"{PLAN}wait: etcd-4 is still installing etcd"))}
-        if operation == "describe_stack_events":
-            events = [
-                {
-                    "StackId": "etcd",
-                    "PhysicalResourceId": name,
-                    "LogicalResourceId": name,
-                    "ResourceType": f"Custom::Etcd{name}",
-                    "ResourceStatus": status,
-                    "Timestamp": datetime.now(UTC),
-                }
-                for name, status in [
-                    ("Old", "DELETE_IN_PROGRESS"),
-                    ("etcd", "UPDATE_IN_PROGRESS"),
-                    *self.changes,
-                ]
-            ]
-            return {"StackEvents": events[::-1]}
-        response = super()._call(operation, **request)
-        for stack in response.get("Stacks", ()):
-            stack["StackStatus"] = "UPDATE_IN_PROGRESS"
-        return response
+def start_update(*changes: tuple[str, str]) -> FakeAccount:
+    """Return an account whose stack is being updated. Its resources have had these statuses, the oldest first."""
+    account = FakeAccount()
+    stack = add_cluster(account)
+    stack.add_event("Old", ResourceRecord("Custom::EtcdOld", "Old", "DELETE_IN_PROGRESS"))
+    stack.set_status("UPDATE_IN_PROGRESS")
+    for name, status in changes:
+        stack.add_event(name, ResourceRecord(f"Custom::Etcd{name}", name, status))
+    line = (account.clock.now + 1, f"{PLAN}wait: etcd-4 is still installing etcd")
+    account.logs.events[PROVIDER_LOG_GROUP] = build_log(line)
+    account.clock.sleep(23)
+    return account
 
 
 def test_text_and_json_show_the_step(capsys: pytest.CaptureFixture[str]) -> None:
-    account = UpdatingAccount(("Cluster", "UPDATE_IN_PROGRESS"))
+    account = start_update(("Cluster", "UPDATE_IN_PROGRESS"))
     account.run_command("status")
     assert re.search(
         r"\nCurrent step: waiting for \d+ s: etcd-4 is still installing etcd\n", capsys.readouterr().out
@@ -117,7 +97,7 @@ def test_the_log_is_history_once_the_function_has_responded(capsys: pytest.Captu
         ("Cluster", "UPDATE_FAILED"),
         ("Member4", "DELETE_IN_PROGRESS"),
     )
-    UpdatingAccount(*changes).run_command("status")
+    start_update(*changes).run_command("status")
     assert " s: CloudFormation is deleting etcd-4\n" in capsys.readouterr().out
 
 
@@ -126,35 +106,30 @@ def test_without_permission_for_the_log_there_is_no_step(capsys: pytest.CaptureF
         if operation == "filter_log_events":
             raise ACCESS_DENIED
 
-    account = UpdatingAccount(("Member4", "CREATE_IN_PROGRESS"))
+    account = start_update(("Member4", "CREATE_IN_PROGRESS"))
     account.before_call = deny_log
-    denials.reset()
     assert account.run_command("status") == 0
-    denials.warn_about_skipped_steps()
     printed = capsys.readouterr()
     assert ("UPDATE_IN_PROGRESS.\n\n" in printed.out, printed.err) == (True, "")
 
 
-def test_wait_prints_each_step_once(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr("etcd_resize_cli.subcommands.status.WAIT_INTERVAL_SECONDS", 0.0)
-    assert UpdatingAccount(("Cluster", "UPDATE_IN_PROGRESS")).run_command("status", "--wait", "2") == 1
+def test_wait_prints_each_step_once(capsys: pytest.CaptureFixture[str]) -> None:
+    assert start_update(("Cluster", "UPDATE_IN_PROGRESS")).run_command("status", "--wait", "20") == 1
     assert capsys.readouterr().err.count("etcd-4 is still installing etcd") == 1
 
 
 def test_wait_without_a_number_prints_the_steps_between_two_polls_and_after_the_last_one(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     steps = ["add etcd-4 as a learner", "promote etcd-4", "add etcd-5 as a learner", "promote etcd-5"]
-    log, pauses = build_log(*((time.time(), PLAN + step) for step in steps)), list[float]()
+    account, pending = start_update(), iter([steps[:2], steps[2:]])
+    log = account.logs.events[PROVIDER_LOG_GROUP] = []
 
-    class GrowingAccount(UpdatingAccount):
-        def _call(self, operation: str, **request: Any) -> Any:
-            if operation == "filter_log_events":
-                return {"events": log[: 2 * len(pauses)]}
-            return (UpdatingAccount if len(pauses) < 2 else FakeAccount)._call(self, operation, **request)
+    def take_two_steps() -> None:
+        log.extend(build_log(*((account.clock.now, PLAN + step) for step in next(pending))))
+        if len(log) == len(steps):
+            account.cloudformation.find_stack("etcd").set_status("UPDATE_COMPLETE")
 
-    monkeypatch.setattr("etcd_resize_cli.subcommands.status.time", Mock(wraps=time, sleep=pauses.append))
-    assert GrowingAccount().run_command("status", "--wait") == 0
+    account.clock.ticks.append(take_two_steps)
+    assert account.run_command("status", "--wait") == 0
     assert re.findall(r"^  [0-9:]{8}  (.*)", capsys.readouterr().err, re.MULTILINE) == steps

@@ -15,7 +15,7 @@ from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
-from tests.support.fakes import account
+from tests.support.account.clusters import create_account
 from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_member, build_problems
 from tests.support.fakes.situations import parse_situation
 
@@ -75,13 +75,12 @@ ViewRenderer = Callable[[Situation], Views]
 
 @pytest.fixture
 def render_views(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> ViewRenderer:
-    monkeypatch.setattr(account, "LATENCY_SECONDS", 0)
 
     def render(situation: Situation) -> Views:
         monkeypatch.setattr(observation, "observe_stack", lambda *_, **__: (situation, []))
         statuses, outputs = [], []
         for command in ("status", "status --json", "list --json"):
-            statuses.append(account.FakeAccount("etcd").run_command(*command.split()))
+            statuses.append(create_account("etcd").run_command(*command.split()))
             outputs.append(capsys.readouterr().out)
         return Views(statuses, outputs[0], json.loads(outputs[1]), json.loads(outputs[2])[0])
 

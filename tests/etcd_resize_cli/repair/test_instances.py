@@ -3,53 +3,50 @@
 from __future__ import annotations
 
 import io
-from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError, WaiterError
+from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.instances import MemberInstance
+from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.repair import instances
 from etcd_resize_cli.repair.instances import InstanceControl
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import build_error
+from tests.support.account.services.ec2 import InstanceRecord
 
 WORKING = MemberInstance("etcd-1", "10.0.0.1", "i-working", "running")
 HANGING = MemberInstance("etcd-2", "10.0.0.2", "i-hanging", "running")
 
 
 @pytest.fixture
-def ec2() -> Mock:
-    """Return a client of EC2 for which the instance ``HANGING`` never reaches the state ``stopped``."""
-
-    def wait(**request: object) -> None:
-        if request["InstanceIds"] == [HANGING.id]:
-            raise WaiterError("InstanceStopped", "Max attempts exceeded", {})
-
-    ec2 = Mock(get_waiter=lambda _: Mock(wait=wait))
-    ec2.describe_instance_attribute.return_value = {"DisableApiStop": {"Value": True}}
-    return ec2
+def control(account: FakeAccount) -> InstanceControl:
+    """Return the control of two instances, of which ``HANGING`` never reaches the state ``stopped``."""
+    hanging = InstanceRecord(details={"State": {"Name": "stopping"}})
+    account.ec2.instances = {WORKING.id: InstanceRecord(), HANGING.id: hanging}
+    stack = Stack("etcd", "arn", "UPDATE_COMPLETE", {}, {})
+    return InstanceControl(account.connect(), stack, Console(file=io.StringIO()))
 
 
-@pytest.fixture
-def control(ec2: Mock, monkeypatch: pytest.MonkeyPatch) -> InstanceControl:
-    monkeypatch.setattr(instances.survey, "try_describe_layout", lambda *_: None)
-    return InstanceControl(Mock(client=lambda _: ec2), Mock(), Console(file=io.StringIO()))
-
-
-def test_instance_that_does_not_stop_in_time_is_reported(control: InstanceControl, ec2: Mock) -> None:
+def test_instance_that_does_not_stop_in_time_is_reported(
+    account: FakeAccount, control: InstanceControl
+) -> None:
     assert control.stop([WORKING, HANGING]) == [HANGING]
-    assert ec2.stop_instances.call_count == 2
+    assert len(account.list_requests("stop_instances")) == 2
 
 
-def test_only_an_instance_that_has_stopped_is_started_again(control: InstanceControl, ec2: Mock) -> None:
+def test_only_an_instance_that_has_stopped_is_started_again(
+    account: FakeAccount, control: InstanceControl
+) -> None:
     assert control.restart([WORKING, HANGING]) == [HANGING]
-    ec2.start_instances.assert_called_once_with(InstanceIds=[WORKING.id])
+    assert account.list_requests("start_instances") == [{"InstanceIds": [WORKING.id]}]
 
 
-def test_denied_stop_is_not_mistaken_for_a_failed_zone(control: InstanceControl, ec2: Mock) -> None:
-    ec2.stop_instances.side_effect = ClientError(
-        {"Error": {"Code": "UnauthorizedOperation"}}, "StopInstances"
-    )
+def test_denied_stop_is_not_mistaken_for_a_failed_zone(
+    account: FakeAccount, control: InstanceControl
+) -> None:
+    account.responses["stop_instances"] = build_error("UnauthorizedOperation")
     with pytest.raises(ClientError, match="UnauthorizedOperation"):
         control.stop([WORKING])
 

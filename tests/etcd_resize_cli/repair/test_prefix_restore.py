@@ -6,11 +6,11 @@ import hashlib
 import io
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.key_values import decode_key
 from etcd_resize.model.prefix_restore import (
     Batch,
@@ -20,15 +20,11 @@ from etcd_resize.model.prefix_restore import (
 )
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud import invocations
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import prefix_restore
 from etcd_resize_cli.subcommands import restore as restore_command
+from tests.support.account.fake_account import FakeAccount
 
 RESTORE = ["--region", "eu-west-1", "restore", "s3://bucket/monday.db"]
-STACK = Stack("etcd", "id", "CREATE_COMPLETE", {"Tls": "off"}, {"SnapshotsBucket": "bucket"})
 EMPTY_PLAN = PrefixRestorePlan(1, 10, "")
 PLAN = PrefixRestorePlan(
     1,
@@ -52,7 +48,7 @@ class ScriptedFunction:
     responses: list[Any] = field(default_factory=list)
     requests: list[dict[str, Any]] = field(default_factory=list)
 
-    def invoke(self, _account: Account, _stack: Stack, _name: str, event: Mapping[str, Any]) -> Any:
+    def invoke(self, event: Mapping[str, Any]) -> Any:
         assert [*event] == ["restore_prefix"]
         self.requests.append(event["restore_prefix"])
         if self.requests[-1]["action"] == "create-secret" and self.responses[0] is BEGUN:
@@ -63,15 +59,12 @@ class ScriptedFunction:
 
 
 @pytest.fixture(autouse=True)
-def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
+def function(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
     scripted = ScriptedFunction()
-    s3 = SimpleNamespace(
-        get_object=lambda **where: {"Body": io.BytesIO(where["Key"].encode())}, copy=lambda *_: None
-    )
-    monkeypatch.setattr(Account, "client", lambda *_: s3)
-    monkeypatch.setattr(invocations, "invoke_function", scripted.invoke)
-    monkeypatch.setattr(prefix_restore, "find_stack", lambda _, name: STACK if name == "etcd" else None)
-    monkeypatch.setattr(prefix_restore, "require_cluster_stack", lambda *_: None)
+    account.cloudformation.add_stack(parameters={"Tls": "off"}, outputs={"SnapshotsBucket": "bucket"})
+    account.lambda_.functions["etcd-etcd-resize"] = scripted.invoke
+    for key in ("monday.db", "etcd/client/restore-proof"):
+        account.s3.add_object("bucket", key, key.encode())
     monkeypatch.setattr(
         restore_command, "find_stack", lambda *_: pytest.fail("this has become a full restore")
     )
@@ -94,13 +87,8 @@ def function(monkeypatch: pytest.MonkeyPatch) -> ScriptedFunction:
     ],
 )
 def test_invalid_arguments_get_one_message_and_never_start_a_full_restore(
-    function: ScriptedFunction,
-    capsys: pytest.CaptureFixture[str],
-    arguments: list[str],
-    message: str,
-    monkeypatch: pytest.MonkeyPatch,
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
-    monkeypatch.setattr("etcd_resize_cli.cloud.stacks.list_stacks", lambda _: [])
     assert main([*RESTORE, "--yes", *arguments]) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert message in line
@@ -116,7 +104,7 @@ def test_snapshot_must_be_one_object_in_s3(capsys: pytest.CaptureFixture[str], s
 def test_earlier_release_is_told_to_deploy_first(
     function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    function.responses = [CommandError("not an event of CloudFormation", "invalid")]
+    function.responses = [InvalidRequest("not an event of CloudFormation")]
     assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
     assert "this stack runs an earlier release" in capsys.readouterr().err
 

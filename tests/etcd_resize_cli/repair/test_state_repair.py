@@ -37,6 +37,7 @@ from etcd_resize_cli.repair.state_rebuild import (
 from etcd_resize_cli.repair.state_repair import StoredState
 from etcd_resize_cli.repair.state_writer import StateWriter
 from etcd_resize_cli.templates import TemplateEvaluator
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes import events
 from tests.support.fakes.stack import FakeStack
 
@@ -179,52 +180,51 @@ STACK = Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": "off"}, {"SnapshotsBucke
 STATE_KEY, SETTINGS_KEY = "etcd/stacks/etcd/state.json", "etcd/stacks/etcd/settings.json"
 
 
-def create_stored_state(versions: dict[str, list[str]]) -> tuple[StoredState, Mock]:
-    """Return the stored state in a bucket that has these version IDs for each key, and the mock of S3."""
-    account, now = Mock(), datetime.now(UTC)
-    s3 = account.client("s3")
+def create_stored_state(versions: dict[str, list[str]]) -> tuple[StoredState, FakeAccount]:
+    """Return the stored state in a bucket that has these version IDs for each key, and the account."""
+    account, now = FakeAccount(), datetime.now(UTC)
     listed = [
         {"Key": key, "VersionId": version, "ETag": f"etag-{version}", "LastModified": now}
         for key, key_versions in versions.items()
         for version in key_versions
     ]
-    s3.get_paginator().paginate.return_value = [{"Versions": listed}]
-    s3.get_object.side_effect = lambda **_: {"Body": io.BytesIO(json.dumps({}).encode())}
-    stored_state = StoredState(account, STACK)
+    account.responses["list_object_versions"] = {"Versions": listed}
+    account.responses["get_object"] = lambda _: {"Body": io.BytesIO(json.dumps({}).encode())}
+    stored_state = StoredState(account.connect(), STACK)
     stored_state._cluster.desired_members = ()
     stored_state._writer.valid_state_version_id = "old"
-    return stored_state, s3
+    return stored_state, account
 
 
 def test_state_is_written_only_if_it_is_unchanged_since_the_plan() -> None:
-    stored_state, s3 = create_stored_state({STATE_KEY: ["new", "old"], SETTINGS_KEY: ["only"]})
+    stored_state, account = create_stored_state({STATE_KEY: ["new", "old"], SETTINGS_KEY: ["only"]})
     (repair,) = stored_state.plan_repairs()
-    s3.put_object.side_effect = ClientError({"Error": {"Code": "PreconditionFailed"}}, "PutObject")
+    account.responses["put_object"] = ClientError({"Error": {"Code": "PreconditionFailed"}}, "PutObject")
     repair.perform()  # The object has the intended content, so only the response to the first attempt was lost.
-    s3.get_object.side_effect = lambda **query: {
+    account.responses["get_object"] = lambda query: {
         "Body": io.BytesIO(b"{}" if "VersionId" in query else b"rival")
     }
     with pytest.raises(CommandError, match=r"state\.json has changed in the meantime"):
         repair.perform()
-    assert s3.put_object.call_args.kwargs["IfMatch"] == "etag-new"
+    assert account.list_requests("put_object")[-1]["IfMatch"] == "etag-new"
 
 
 def test_missing_object_is_written_only_if_it_is_still_missing() -> None:
-    stored_state, s3 = create_stored_state({STATE_KEY: ["old"]})
+    stored_state, account = create_stored_state({STATE_KEY: ["old"]})
     assert len([*stored_state.plan_repairs()]) == 1
     stored_state._objects.write_json(SETTINGS_KEY, {})
-    assert s3.put_object.call_args.kwargs["IfNoneMatch"] == "*"
+    assert account.list_requests("put_object")[-1]["IfNoneMatch"] == "*"
 
 
 def test_failure_to_delete_an_untrusted_authority_is_not_called_an_undeletion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stored_state, s3 = create_stored_state(
+    stored_state, account = create_stored_state(
         {STATE_KEY: ["old"], SETTINGS_KEY: ["only"], "etcd/pki/authority": ["a"]}
     )
     monkeypatch.setattr(stored_state.trust, "find_untrusted_ca_version_ids", lambda: ["a"])
     errors: list[dict[str, Any]] = [{"Key": "etcd/pki/authority", "Code": "AccessDenied"}]
-    s3.delete_objects.return_value = {"Errors": errors}
+    account.responses["delete_objects"] = {"Errors": errors}
     (repair,) = stored_state.plan_repairs()
     with pytest.raises(CommandError, match=r"^cannot delete a version of etcd/pki/authority: AccessDenied$"):
         repair.perform()
@@ -248,11 +248,10 @@ def test_temporary_objects_of_a_restore_are_not_undeleted(key: str, *, is_undele
 
 @pytest.mark.parametrize("folder", [log_keys.REQUESTED_LOG_FOLDER, log_keys.SAVED_LOG_FOLDER])
 @pytest.mark.parametrize("cluster", ["etcd", "logs"])
-def test_logs_of_members_are_outside_the_objects_that_a_repair_examines(folder: str, cluster: str) -> None:
-    account = Mock()
-    list_versions = account.client("s3").get_paginator("list_object_versions").paginate
-    list_versions.return_value = []
+def test_logs_of_members_are_outside_the_objects_that_a_repair_examines(
+    account: FakeAccount, folder: str, cluster: str
+) -> None:
     stack = Stack("etcd", "arn", "UPDATE_COMPLETE", {"ClusterName": cluster}, {"SnapshotsBucket": "bucket"})
-    assert StateBucket(account, stack).object_histories == {}
+    assert StateBucket(account.connect(), stack).object_histories == {}
     key = log_keys.format_member_prefix(folder, cluster, f"{cluster}-1")
-    assert not key.startswith(list_versions.call_args.kwargs["Prefix"])
+    assert not key.startswith(account.list_requests("list_object_versions")[-1]["Prefix"])

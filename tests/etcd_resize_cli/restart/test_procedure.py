@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import io
 import json
-import time
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.health_history import PlannedRestarts
@@ -23,15 +21,17 @@ from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
-from tests.support.fakes.clock import FakeClock
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, build_error
 
 LOCK_KEY = "etcd/stacks/etcd/restarts.json"
 
 
 @dataclass
-class FakeRestartableCluster:
+class RestartableCluster:
     """Three members, of which those in ``down`` have missed a revocation."""
 
+    account: FakeAccount
     down: set[str] = field(default_factory=set)
     lacking_list: set[str] = field(default_factory=set)
     down_state: str = "stopped"
@@ -40,19 +40,11 @@ class FakeRestartableCluster:
     later_status: str = "UPDATE_COMPLETE"
     """The status of the stack after the first restart."""
     calls: list[str] = field(default_factory=list)
-    objects: dict[str, bytes] = field(default_factory=dict)
     announced_before_restart: list[list[str]] = field(default_factory=list)
 
-    def get_object(self, **request: str) -> dict[str, Any]:
-        if request["Key"] not in self.objects:
-            raise ClientError({"Error": {"Code": "NoSuchKey"}}, "GetObject")
-        return {"Body": io.BytesIO(self.objects[request["Key"]]), "ETag": "version"}
-
-    def put_object(self, **request: Any) -> dict[str, str]:
-        if not self.may_write_bucket:
-            raise ClientError({"Error": {"Code": "AccessDenied"}}, "PutObject")
-        self.objects[request["Key"]] = request["Body"]
-        return {"ETag": "version"}
+    @property
+    def objects(self) -> dict[str, bytes]:
+        return self.account.s3.store.objects
 
     def build_report(self, *_: object) -> HealthReport:
         members = [
@@ -81,36 +73,37 @@ class FakeRestartableCluster:
         self.down.discard(name)
         stored = json.loads(self.objects.get("etcd/stacks/etcd/planned-restarts.json", b"{}"))
         self.announced_before_restart.append(
-            [*select_recent_restarts(from_dict(PlannedRestarts, stored), time.time())]
+            [*select_recent_restarts(from_dict(PlannedRestarts, stored), self.account.clock.now)]
         )
 
     def send_list(self, *_: object) -> dict[str, str]:
         if not self.may_invoke_provider:
-            raise ClientError({"Error": {"Code": "AccessDeniedException"}}, "Invoke")
+            raise build_error("AccessDeniedException")
         self.calls.append("send list")
         self.lacking_list &= self.down
         return {}
 
     def restart(self, *names: str, tls: str = "on", status: str = "UPDATE_COMPLETE") -> str:
-        output, account = io.StringIO(), Mock(client=lambda _: self)
-        stack = Stack("etcd", "arn", status, {"Tls": tls}, {"SnapshotsBucket": "bucket"})
+        output, account = io.StringIO(), self.account.connect()
+        self.account.responses = {} if self.may_write_bucket else {"put_object": ACCESS_DENIED}
+        stack_id = self.account.cloudformation.add_stack(status=self.later_status).id
+        stack = Stack("etcd", stack_id, status, {"Tls": tls}, {"SnapshotsBucket": "bucket"})
         procedure.restart_members(account, stack, names, None, Console(file=output, soft_wrap=True))
         return output.getvalue()
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeRestartableCluster:
-    fake = FakeRestartableCluster()
+def cluster(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> RestartableCluster:
+    fake = RestartableCluster(account)
     monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", fake.send_list)
-    monkeypatch.setattr(procedure, "get_stack", lambda *_: Mock(status=fake.later_status))
+    account.lambda_.functions["etcd-etcd-resize"] = fake.send_list
     monkeypatch.setattr(procedure.members, "list_instances", fake.list_instances)
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", fake.restart_instance)
     return fake
 
 
 def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(
-    cluster: FakeRestartableCluster,
+    cluster: RestartableCluster,
 ) -> None:
     cluster.down, cluster.lacking_list = {"etcd-3"}, {"etcd-3"}
     cluster.restart("etcd-1", "etcd-3")
@@ -119,42 +112,42 @@ def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(
 
 @pytest.mark.parametrize(("gib", "is_awaited"), [(8, True), (1, False)])
 def test_restarted_member_gets_more_than_five_minutes_only_with_much_data(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch, gib: int, *, is_awaited: bool
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch, gib: int, *, is_awaited: bool
 ) -> None:
-    clock = FakeClock(now=0.0)
+    clock = cluster.account.clock
+    clock.now = 0.0
 
     def build_report(*_: object) -> HealthReport:
         cluster.down = {"etcd-3"} if cluster.calls and clock.now < 720 else set()
         return replace(cluster.build_report(), snapshot_size=gib * 1024**3)
 
-    monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time", clock)
     monkeypatch.setattr(procedure, "fetch_health_report", build_report)
     with nullcontext() if is_awaited else pytest.raises(CommandError, match="not healthy yet"):
         cluster.restart("etcd-3")
     assert clock.now == (720 if is_awaited else 300)
 
 
-def test_no_list_is_sent_without_tls(cluster: FakeRestartableCluster) -> None:
+def test_no_list_is_sent_without_tls(cluster: RestartableCluster) -> None:
     cluster.down = {"etcd-3"}
     cluster.restart("etcd-3", tls="off")
     assert cluster.calls == ["restart etcd-3"]
 
 
-def test_restart_fails_if_revoked_certificates_still_work(cluster: FakeRestartableCluster) -> None:
+def test_restart_fails_if_revoked_certificates_still_work(cluster: RestartableCluster) -> None:
     cluster.down, cluster.lacking_list, cluster.may_invoke_provider = {"etcd-3"}, {"etcd-3"}, False
     with pytest.raises(CommandError, match="etcd-3 lacks the list"):
         cluster.restart("etcd-3")
 
 
 def test_missing_permission_is_only_printed_if_no_revocation_is_pending(
-    cluster: FakeRestartableCluster,
+    cluster: RestartableCluster,
 ) -> None:
     cluster.down, cluster.may_invoke_provider = {"etcd-3"}, False
     assert "the stack sends it within the hour" in cluster.restart("etcd-3")
 
 
 def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(
-    cluster: FakeRestartableCluster,
+    cluster: RestartableCluster,
 ) -> None:
     cluster.down, cluster.lacking_list = {"etcd-2", "etcd-3"}, {"etcd-2", "etcd-3"}
     assert cluster.restart("etcd-3").endswith("etcd-3: healthy.\netcd-2 lacks the list\n")
@@ -162,9 +155,9 @@ def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(
 
 @pytest.mark.parametrize("may_write_bucket", [True, False])
 def test_held_lock_refuses_a_restart_but_not_the_start_of_a_dead_member(
-    cluster: FakeRestartableCluster, *, may_write_bucket: bool
+    cluster: RestartableCluster, *, may_write_bucket: bool
 ) -> None:
-    lock = cluster.objects[LOCK_KEY] = json.dumps({"until": time.time() + 100}).encode()
+    lock = cluster.objects[LOCK_KEY] = json.dumps({"until": cluster.account.clock.now + 100}).encode()
     cluster.down, cluster.may_write_bucket = {"etcd-3"}, may_write_bucket
     with pytest.raises(CommandError, match=r"another command is restarting .* 2 min"):
         cluster.restart("etcd-1", "etcd-3", tls="off")
@@ -174,14 +167,14 @@ def test_held_lock_refuses_a_restart_but_not_the_start_of_a_dead_member(
     )
 
 
-def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: FakeRestartableCluster) -> None:
+def test_lock_that_cannot_be_written_only_causes_one_warning(cluster: RestartableCluster) -> None:
     cluster.may_write_bucket = False
     assert cluster.restart("etcd-1", "etcd-2").count("Warning: the lock for restarts is not available") == 1
     assert cluster.calls == ["restart etcd-1", "restart etcd-2"]
 
 
 def test_interruption_releases_the_lock_and_names_the_remaining_members(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedure, "_restart_instances", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt, match="have not been restarted: etcd-2, etcd-3"):
@@ -190,7 +183,7 @@ def test_interruption_releases_the_lock_and_names_the_remaining_members(
 
 
 def test_no_member_restarts_without_a_health_report(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedure, "fetch_health_report", Mock(side_effect=CommandError("no report")))
     with pytest.raises(CommandError, match="no report"):
@@ -198,7 +191,7 @@ def test_no_member_restarts_without_a_health_report(
     assert (cluster.calls, cluster.objects) == ([], {})
 
 
-def test_only_dead_members_restart_during_an_update(cluster: FakeRestartableCluster) -> None:
+def test_only_dead_members_restart_during_an_update(cluster: RestartableCluster) -> None:
     with pytest.raises(CommandError, match="the stack is being changed"):
         cluster.restart("etcd-1", status="UPDATE_IN_PROGRESS")
     cluster.down = {"etcd-3"}
@@ -206,7 +199,7 @@ def test_only_dead_members_restart_during_an_update(cluster: FakeRestartableClus
     assert cluster.calls == ["restart etcd-3"]
 
 
-def test_restarts_stop_when_an_update_begins(cluster: FakeRestartableCluster) -> None:
+def test_restarts_stop_when_an_update_begins(cluster: RestartableCluster) -> None:
     cluster.later_status = "UPDATE_IN_PROGRESS"
     with pytest.raises(CommandError, match="the stack is being changed"):
         cluster.restart("etcd-1", "etcd-2")
@@ -214,7 +207,7 @@ def test_restarts_stop_when_an_update_begins(cluster: FakeRestartableCluster) ->
 
 
 def test_cluster_is_observed_again_once_the_lock_is_acquired(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The previous holder of the lock has stopped etcd-3 just after the first health report."""
     reports = iter([cluster.build_report()])
@@ -230,11 +223,13 @@ def test_cluster_is_observed_again_once_the_lock_is_acquired(
 
 
 def test_restarts_stop_when_a_rollback_takes_the_lock_over(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def restart_and_lose_lock(*arguments: Any) -> None:
         cluster.restart_instance(*arguments)
-        cluster.objects[LOCK_KEY] = json.dumps({"until": time.time() + 100, "token": "rollback"}).encode()
+        cluster.objects[LOCK_KEY] = json.dumps(
+            {"until": cluster.account.clock.now + 100, "token": "rollback"}
+        ).encode()
 
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", restart_and_lose_lock)
     with pytest.raises(CommandError, match="taken over"):
@@ -242,9 +237,7 @@ def test_restarts_stop_when_a_rollback_takes_the_lock_over(
     assert cluster.calls == ["restart etcd-1"]
 
 
-def test_restarts_stop_when_ec2_fails(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restarts_stop_when_ec2_fails(cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     restart = Mock(side_effect=CommandError("EC2 could not start the instance"))
     monkeypatch.setattr(procedure.instance_power, "stop_and_start_instance", restart)
     with pytest.raises(CommandError, match="EC2 could not start"):
@@ -253,19 +246,18 @@ def test_restarts_stop_when_ec2_fails(
 
 
 def test_restarts_stop_when_a_member_does_not_come_back(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         procedure.instance_power, "stop_and_start_instance", lambda _, name, __: cluster.down.add(name)
     )
-    monkeypatch.setattr(procedure, "poll_until", lambda condition, _: condition())
     with pytest.raises(CommandError, match="etcd-1: not healthy yet"):
         cluster.restart("etcd-1", "etcd-2")
     assert cluster.down == {"etcd-1"}
 
 
 def test_member_is_not_restarted_during_its_replacement(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.down = {"etcd-3"}
     instances = [*cluster.list_instances(), MemberInstance("etcd-3", "10.0.0.9", "i-new", "running")]
@@ -275,7 +267,7 @@ def test_member_is_not_restarted_during_its_replacement(
     assert cluster.calls == []
 
 
-def test_refused_restart_changes_nothing(cluster: FakeRestartableCluster) -> None:
+def test_refused_restart_changes_nothing(cluster: RestartableCluster) -> None:
     cluster.down = {"etcd-3"}
     with pytest.raises(CommandError, match="without etcd-1, the cluster has no quorum"):
         cluster.restart("etcd-1")
@@ -284,7 +276,7 @@ def test_refused_restart_changes_nothing(cluster: FakeRestartableCluster) -> Non
 
 @pytest.mark.parametrize("is_ever_visible", [True, False])
 def test_restart_without_a_view_continues_although_the_first_member_finds_no_quorum(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch, *, is_ever_visible: bool
 ) -> None:
     def fetch_report(*_: object) -> HealthReport:
         report = cluster.build_report()
@@ -292,7 +284,6 @@ def test_restart_without_a_view_continues_although_the_first_member_finds_no_quo
 
     cluster.down = {"etcd-1", "etcd-2", "etcd-3"}
     monkeypatch.setattr(procedure, "fetch_health_report", fetch_report)
-    monkeypatch.setattr(procedure, "poll_until", lambda condition, _: condition())
     cluster.down_state = "running"
     if is_ever_visible:
         assert "etcd-1, etcd-2: healthy." in cluster.restart("etcd-1", "etcd-2", "etcd-3", tls="off")
@@ -303,21 +294,21 @@ def test_restart_without_a_view_continues_although_the_first_member_finds_no_quo
 
 
 def test_the_health_check_learns_of_each_healthy_member_before_it_restarts(
-    cluster: FakeRestartableCluster,
+    cluster: RestartableCluster,
 ) -> None:
     cluster.down = {"etcd-3"}
     cluster.restart("etcd-1", "etcd-2", "etcd-3")
     assert cluster.announced_before_restart == [[], ["etcd-1"], ["etcd-1", "etcd-2"]]
 
 
-def test_a_user_without_access_to_the_bucket_can_restart(cluster: FakeRestartableCluster) -> None:
+def test_a_user_without_access_to_the_bucket_can_restart(cluster: RestartableCluster) -> None:
     cluster.may_write_bucket = False
     assert "counts towards UnstableMembersAlarm" in cluster.restart("etcd-1")
     assert cluster.calls == ["restart etcd-1"]
 
 
 def test_restart_waits_until_the_survivor_has_noticed_that_its_leader_is_dead(
-    cluster: FakeRestartableCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RestartableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leaders = iter(["etcd-1"])
 

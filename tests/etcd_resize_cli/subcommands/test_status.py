@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from etcd_resize_cli.diagnosis.progress import ProgressPrinter
-from etcd_resize_cli.subcommands import status
-from tests.support.fakes.account import ACCESS_DENIED, REPORT, FakeAccount
+from tests.support.account.clusters import REPORT, create_account
+from tests.support.account.services import ACCESS_DENIED
 
 
 def test_text_json_and_list_show_the_same_findings(
@@ -19,7 +19,7 @@ def test_text_json_and_list_show_the_same_findings(
     monkeypatch.setitem(REPORT["managed"][0], "quota", 2**31)
     outputs = []
     for command in ("status --stack etcd", "status --json --stack etcd", "list --json"):
-        assert FakeAccount("etcd").run_command(*command.split()) == 0
+        assert create_account("etcd").run_command(*command.split()) == 0
         outputs.append(capsys.readouterr().out)
     lines, document, (row,) = outputs[0].splitlines(), json.loads(outputs[1]), json.loads(outputs[2])
     assert lines[0] == document["headline"] == "etcd works, but needs attention: 1 of 1 members are healthy."
@@ -40,16 +40,15 @@ def test_finding_that_names_a_page_is_followed_by_the_help_command(
     page = "docs/operations.md#snapshot-check-fails"
     warning = {"kind": "snapshot", "text": "the check has failed", "remedy": f"see {page}"}
     monkeypatch.setitem(REPORT, "findings", {"problems": [], "warnings": [warning]})
-    FakeAccount("etcd").run_command("status")
+    create_account("etcd").run_command("status")
     assert f"{page}\nTo read the page, run: etcd-resize help {page}\n" in capsys.readouterr().out
 
 
-def test_v2_keys_are_named_without_changing_the_verdict(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_v2_keys_are_named_without_changing_the_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(REPORT["members"][0], "serves_v2", value=True)
-    assert FakeAccount("etcd").run_command("status") == 0
-    assert "Snapshots lack the keys of the v2 API" in capsys.readouterr().out
+    terminal = create_account("etcd").run("etcd-resize status")
+    assert terminal.exit_status == 0
+    assert "Snapshots lack the keys of the v2 API" in terminal.stdout
 
 
 def test_json_needs_no_permission_for_ec2(capsys: pytest.CaptureFixture[str]) -> None:
@@ -57,7 +56,7 @@ def test_json_needs_no_permission_for_ec2(capsys: pytest.CaptureFixture[str]) ->
         if operation == "describe_instances":
             raise ACCESS_DENIED
 
-    account = FakeAccount("etcd")
+    account = create_account("etcd")
     account.before_call = deny_ec2
     assert account.run_command("status", "--json") == 0
     assert json.loads(capsys.readouterr().out)["members"][0]["zone"] is None
@@ -71,7 +70,7 @@ def test_wait_ends_when_the_cluster_is_healthy_or_the_time_is_up(
     seconds: str,
     exit_status: int,
 ) -> None:
-    account, operations = FakeAccount("etcd"), []
+    account, operations = create_account("etcd"), []
 
     def recover(operation: str, _: object) -> None:
         operations.append(operation)
@@ -81,7 +80,6 @@ def test_wait_ends_when_the_cluster_is_healthy_or_the_time_is_up(
             )
 
     account.before_call = recover
-    monkeypatch.setattr(status, "WAIT_INTERVAL_SECONDS", 0.0)
     assert account.run_command("status", "--json", "--wait", seconds) == exit_status
     assert json.loads(capsys.readouterr().out)["state"] == ("degraded" if exit_status else "healthy")
 
@@ -89,7 +87,7 @@ def test_wait_ends_when_the_cluster_is_healthy_or_the_time_is_up(
 @pytest.mark.parametrize("seconds", ["-1", "5m", "nan", "86401"])
 def test_wait_needs_a_number_of_seconds(seconds: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
-        FakeAccount("etcd").run_command("status", "--wait", seconds)
+        create_account("etcd").run_command("status", "--wait", seconds)
     assert "is not a whole number from 0 to 86400" in capsys.readouterr().err
 
 
@@ -98,13 +96,13 @@ def test_advice_for_etcdctl_says_how_to_reach_the_cluster(
 ) -> None:
     problem = {"kind": "downgrade", "text": "a downgrade is enabled", "command": "etcdctl downgrade cancel"}
     monkeypatch.setitem(REPORT, "findings", {"problems": [problem], "warnings": []})
-    FakeAccount("orders").run_command("status", "--stack", "orders")
+    create_account("orders").run_command("status", "--stack", "orders")
     printed = capsys.readouterr().out
     assert "etcd-auth.md#without-an-administrator\n" in printed
     assert printed.endswith(
         'eval "$(etcd-resize --stack orders connect)"\n\nNext: etcdctl downgrade cancel\n'
     )
-    FakeAccount("orders").run_command("list", "--json")
+    create_account("orders").run_command("list", "--json")
     assert json.loads(capsys.readouterr().out)[0]["next"] == "etcd-resize --stack orders status"
 
 
@@ -117,6 +115,5 @@ def test_wait_prints_a_step_before_the_headline_that_shows_its_effect(
 
     monkeypatch.setitem(REPORT, "state", "degraded")
     monkeypatch.setattr(ProgressPrinter, "print_new_steps", print_step_and_recover)
-    monkeypatch.setattr(status, "WAIT_INTERVAL_SECONDS", 0.0)
-    assert FakeAccount("etcd").run_command("status", "--wait") == 0
+    assert create_account("etcd").run_command("status", "--wait") == 0
     assert capsys.readouterr().err.startswith("promote etcd-1\nWaiting for")

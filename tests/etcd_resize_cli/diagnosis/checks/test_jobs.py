@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from threading import Event
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -21,7 +21,6 @@ from etcd_resize.model.jobs import JOB_LOG_MARKER, Job, JobFailure
 from etcd_resize.model.snapshots import SnapshotCheckResult
 from etcd_resize.planning.health.jobs import UNFINISHED_RUN
 from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.job_logs import fetch_job_failures
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.checks.jobs import list_jobs_to_check
@@ -29,7 +28,8 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.support.fakes.account import ACCESS_DENIED, REPORT, FakeAccount
+from tests.support.account.clusters import REPORT, create_account
+from tests.support.account.services import ACCESS_DENIED
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import MonitoredStack
 from tests.support.fakes.recovery_steps import create_stack, get_instance
@@ -62,13 +62,14 @@ class LoggedStack:
 
     def __init__(self, caplog: pytest.LogCaptureFixture) -> None:
         self.world = MonitoredStack(settings={"Tls": "on"})
-        self.account, self._caplog = FakeAccount("etcd"), caplog
+        self.account, self._caplog = create_account("etcd"), caplog
+        self.account.uses_threads = True
 
     @contextmanager
     def capture_log(self, function: str, hours_ago: float = 0) -> Iterator[None]:
         self._caplog.clear()
         yield
-        self.account.log_events[f"/aws/lambda/etcd-etcd-{function}"] += [
+        self.account.logs.events[f"/aws/lambda/etcd-etcd-{function}"] += [
             {"timestamp": (time.time() - hours_ago * 3600) * 1000, "message": f"[INFO]\t{message}\n"}
             for message in self._caplog.messages
         ]
@@ -83,7 +84,7 @@ class LoggedStack:
         with self.capture_log("health"):
             situation = parse_situation(health.handler({"action": "look"}, CONTEXT) | report_fields)
         jobs = list_jobs_to_check(situation)
-        failures = fetch_job_failures(cast("Account", self.account), STACK, jobs, timeout_seconds)
+        failures = fetch_job_failures(self.account.connect(), STACK, jobs, timeout_seconds)
         return judge_cluster(replace(situation, job_failures=failures))
 
     def list_failed_jobs(self) -> list[Job]:
@@ -98,7 +99,6 @@ def stack(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.setenv(name, value)
     for module in HANDLERS.values():
         monkeypatch.setattr(module, "create_services", created.world.create_services)
-    monkeypatch.setattr("tests.support.fakes.account.LATENCY_SECONDS", 0)
     yield created
     denials.reset()
 

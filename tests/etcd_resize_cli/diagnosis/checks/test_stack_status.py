@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.errors import Problem
 from etcd_resize.model.report import HealthReport
 from etcd_resize.model.stack_status import STATUS_RULES, StackStatus
@@ -18,7 +17,9 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.account import INSTANCE, NOW, FakeAccount
+from tests.support.account.clusters import add_cluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.stacks import ResourceRecord
 
 ROLLBACK = "aws cloudformation rollback-stack --stack-name"
 UNPROTECT = (
@@ -27,10 +28,9 @@ UNPROTECT = (
 
 
 def run_status(status: str, **description: Any) -> int:
-    account = FakeAccount("etcd")
-    (stack,) = account.describe_stacks()["Stacks"]
-    account.describe_stacks = lambda **_: {"Stacks": [stack | description | {"StackStatus": status}]}
-    account.describe_events = lambda **_: {}
+    account = FakeAccount()
+    stack = add_cluster(account)
+    stack.status, stack.details = status, description
     return account.run_command("status")
 
 
@@ -120,39 +120,14 @@ def test_each_refusal_names_a_way_out(status: StackStatus) -> None:
     ],
 )
 def test_forced_deletion_is_the_next_step_only_after_a_denial_and_without_instances(
-    reason: str, command: str, capsys: pytest.CaptureFixture[str], *, has_instance: bool
+    account: FakeAccount, reason: str, command: str, capsys: pytest.CaptureFixture[str], *, has_instance: bool
 ) -> None:
-    account = FakeAccount("etcd")
-    (stack,) = account.describe_stacks()["Stacks"]
-    key = {
-        "LogicalResourceId": "CertificatesKey",
-        "PhysicalResourceId": "key-1",
-        "ResourceType": "AWS::KMS::Key",
-        "ResourceStatus": "DELETE_FAILED",
-        "ResourceStatusReason": reason,
-    }
-    start = {
-        "LogicalResourceId": "etcd",
-        "PhysicalResourceId": stack["StackId"],
-        "ResourceType": "AWS::CloudFormation::Stack",
-        "ResourceStatus": "DELETE_IN_PROGRESS",
-        "ResourceStatusReason": "User Initiated",
-    }
-    end = start | {
-        "ResourceStatus": "DELETE_FAILED",
-        "ResourceStatusReason": "The following resource(s) failed",
-    }
-    instance = INSTANCE | {"Tags": format_tags({STACK_ID_TAG: "arn:stack/etcd-Member1-ABCDEF/1"})}
-    account.responses = {
-        "describe_stacks": {"Stacks": [stack | {"StackStatus": "DELETE_FAILED"}]},
-        "describe_events": {},
-        "describe_key": {"KeyMetadata": {"KeyState": "Enabled"}},
-        "describe_stack_events": {
-            "StackEvents": [stack | event | {"Timestamp": NOW} for event in (end, key, start)]
-        },
-        "describe_instances": {"Reservations": [{"Instances": [instance] if has_instance else []}]},
-        "list_stack_resources": {"StackResourceSummaries": [key]},
-    }
+    stack = add_cluster(account)
+    account.kms.keys["key-1"] = "Enabled"
+    stack.resources["CertificatesKey"] = ResourceRecord("AWS::KMS::Key", "key-1", delete=lambda: reason)
+    stack.delete()
+    if not has_instance:
+        account.ec2.instances.clear()
     assert account.run_command("status") == 1
     output = capsys.readouterr().out
     assert f"Next: etcd-resize {command}\n" in output

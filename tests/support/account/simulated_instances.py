@@ -1,0 +1,91 @@
+"""Show the machines of a fake stack as the instances of the fake account, and pass the command's changes back."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from etcd_resize.aws import PROVIDER_TAG
+from tests.support.account.services import REGION
+from tests.support.account.services.ec2 import Ec2Service, InstanceRecord
+from tests.support.fakes import events
+from tests.support.fakes.cloudformation import get_entry_number
+from tests.support.fakes.stack import FakeStack
+
+
+@dataclass(kw_only=True)
+class _SimulatedInstance(InstanceRecord):
+    id: str
+    world: FakeStack = field(repr=False)
+
+    def set_state(self, state: str) -> None:
+        if state == "terminated" and not hasattr(self.world, "hosts"):
+            self.world.terminate(self.id)
+        elif state == "terminated":
+            self.world.destroy(self.id)
+        elif state == "stopped":
+            self.world.set_power(self.id, is_powered=False)
+        elif self.state == "stopped":
+            self.state = "pending"
+
+    def set_protection(self, *, is_protected: bool) -> None:
+        (self.world.instances.protect if is_protected else self.world.instances.unprotect)(self.id)
+
+    def refresh(self) -> None:
+        instances = self.world.instances
+        if self.id in instances.terminated:
+            self.state = "terminated"
+        elif self.state != "pending":
+            self.state = "stopped" if self.id in instances.stopped else "running"
+        if self.is_protected != (
+            self.id in instances.protected
+        ):  # The functions set both protections together.
+            self.is_protected = self.has_stop_protection = not self.is_protected
+
+
+class SimulatedInstances:
+    """The instances of a fake stack, which are spread over three zones by the numbers of their members.
+
+    Only a ``SimulatedStack`` has ``hosts``, which can be stopped and started.
+    """
+
+    def __init__(self, world: FakeStack, ec2: Ec2Service) -> None:
+        self._world, self._ec2 = world, ec2
+        self._instances: dict[str, _SimulatedInstance] = {}
+
+    def refresh(self) -> None:
+        """Add the new instances to EC2, and update the states of all."""
+        hosts = getattr(self._world, "hosts", {})
+        machines = self._world.machines | {instance_id: host.machine for instance_id, host in hosts.items()}
+        for instance_id in sorted(machines.keys() - self._instances.keys()):
+            identity = machines[instance_id].identity
+            number = get_entry_number(identity.name)
+            self._instances[instance_id] = self._ec2.instances[instance_id] = _SimulatedInstance(
+                identity.address,
+                identity.name,
+                events.build_nested_stack_id(number),
+                tags={PROVIDER_TAG: events.FUNCTION_ARN},
+                details={"Placement": {"AvailabilityZone": REGION + "abc"[(number - 1) % 3]}},
+                id=instance_id,
+                world=self._world,
+            )
+        for instance in self._instances.values():
+            instance.refresh()
+        for instance_id, host in hosts.items():
+            self._instances[instance_id].started_at = max(0.0, host.restarted_at)
+
+    def finish_starts(self) -> bool:
+        """Boot the pending instances, and return whether there were any.
+
+        The command's threads run one after the other here. A start therefore stays pending until the command turns to
+        another service, so that the instances which it restarts together are also down together.
+        """
+        pending = [instance for instance in self._instances.values() if instance.state == "pending"]
+        for instance in pending:
+            instance.state = "running"
+            self._world.set_power(instance.id, is_powered=True)
+        return bool(pending)
+
+    def terminate(self, instance_id: str) -> str:
+        """Terminate an instance as CloudFormation would, or return why EC2 refuses."""
+        self.refresh()
+        return self._instances[instance_id].terminate() if instance_id in self._instances else ""

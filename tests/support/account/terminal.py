@@ -1,0 +1,54 @@
+"""Record what a command prints, and answer its questions."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from unittest.mock import patch
+
+NOTICE_PATTERN = re.compile(r"^(Skipped: |To read the page, ).*\n", re.MULTILINE)
+"""Matches the lines that the command prints around any error message."""
+
+
+class CommandFailedError(Exception):
+    """An error for a command whose exit status is not 0. The message is its standard error, without the notices."""
+
+
+@dataclass
+class Terminal:
+    """The input and the output of one command."""
+
+    answer: Callable[[str], str] = lambda _: "etcd"
+    """Returns what the user types after the output so far. By default, the user confirms with the stack's name."""
+    stdout: str = ""
+    stderr: str = ""
+    output: str = ""
+    """Both streams, in the order in which they were written."""
+    exit_status: int | None = None
+
+    @contextmanager
+    def attach(self) -> Iterator[None]:
+        """Replace the standard streams."""
+        with patch.multiple("sys", **{name: _Stream(self, name) for name in ("stdin", "stdout", "stderr")}):
+            yield
+
+    def check_exit_status(self) -> None:
+        """Raise ``CommandFailedError`` unless the command has succeeded."""
+        if self.exit_status:
+            raise CommandFailedError(NOTICE_PATTERN.sub("", self.stderr).strip())
+
+
+class _Stream(io.TextIOBase):
+    def __init__(self, terminal: Terminal, name: str) -> None:
+        self._terminal, self._name = terminal, name
+
+    def write(self, text: str) -> int:
+        setattr(self._terminal, self._name, getattr(self._terminal, self._name) + text)
+        self._terminal.output += text
+        return len(text)
+
+    def readline(self, _size: int = -1) -> str:
+        return f"{self._terminal.answer(self._terminal.output)}\n"
