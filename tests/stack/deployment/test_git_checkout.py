@@ -119,7 +119,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     desk.run_verbatim(["unset AWS_SESSION_TOKEN", delete_role_command])
     assert_only_the_data_remains(world, snapshots_bucket)
     uploads_bucket, *other_buckets = sorted(list_buckets(playground) - buckets_before)
-    assert other_buckets == [snapshots_bucket]
+    assert other_buckets == [f"etcd-resize-000000000000-{playground.region}", snapshots_bucket]
     assert uploads_bucket.startswith("aws-sam-cli-managed-")
     assert snapshots_bucket.startswith("etcd-snapshots-")
 
