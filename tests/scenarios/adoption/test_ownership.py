@@ -6,10 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.errors import EtcdResizeError
+from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import Member
+from etcd_resize.model.membership import ClusterView, Member, Probe
+from etcd_resize.model.split_brain import choose_reference_probe
+from tests.support.fakes.etcd import SERVING, FakeGateway
 from tests.support.fakes.failure_scenarios import store_properties
 from tests.support.fakes.stack import FakeStack
 
@@ -117,3 +119,34 @@ def test_member_that_the_owner_of_the_cluster_has_removed_can_be_replaced() -> N
         run_maintenance_action(world.stack(), {"action": "snapshot"}, 60)
     world.resize(1, Replace1="green")
     assert world.list_member_names() == ["etcd-1", "old"]
+
+
+def test_other_cluster_at_the_old_host_is_not_contacted_for_the_stack() -> None:
+    world = AdoptingStack()
+    world.leave_only_the_old_host()
+    world.etcd.cluster_id += 1
+    stack = world.stack()
+    with pytest.raises(Retryable, match="no endpoint answers"):
+        stack.connect(stack.state).view()
+
+
+def test_joined_stack_cannot_change_its_endpoints_to_another_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, foreign_url = AdoptingStack(), "http://10.9.0.2:2379"
+    observe_cluster = FakeGateway.observe_cluster
+
+    def observe_both_clusters(gateway: FakeGateway, cluster_id: int = 0) -> ClusterView:
+        own = Probe(world.etcd.cluster_id, 0, is_learner=False, health=SERVING, members=(), errors=())
+        probes = {
+            url: replace(own, cluster_id=0xBAD) if url == foreign_url else own for url in gateway.endpoints
+        }
+        choose_reference_probe(probes, gateway.endpoints, cluster_id)
+        return observe_cluster(gateway, cluster_id)
+
+    monkeypatch.setattr(FakeGateway, "observe_cluster", observe_both_clusters)
+    assert "different clusters" in world.deploy(1, ExistingEndpoints=foreign_url).reason
+
+
+def test_existing_cluster_that_does_not_answer_is_refused_with_the_reason() -> None:
+    world = FakeStack(existing={"old": "10.9.0.1"})
+    world.etcd.down.add(world.etcd.members[0].id)
+    assert "no endpoint answers" in world.deploy(2).reason

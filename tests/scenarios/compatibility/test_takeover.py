@@ -108,6 +108,7 @@ def test_unprotected_instances_without_record_are_found_through_desired_members(
     world.instances.protected.clear()
     world.send_settings_event(action="Create", ProtectMachines="false")
     world.send_cluster_event(world.stack_members, "first")
+    assert [str(managed.desired) for managed in world.stack().state.members] == world.stack_members
     world.send_cluster_event(world.stack_members[:2], "shrink")
     assert world.list_member_names() == ["etcd-1", "etcd-2"]
     world.send_settings_event(ProtectMachines="true")

@@ -81,3 +81,21 @@ def test_outage_of_ec2_is_logged_and_not_raised(caplog: pytest.LogCaptureFixture
     world.instances.broken = "EC2 is unavailable"
     reconcile_protection_of_all_stacks(world.stack().services)
     assert "EC2 is unavailable" in caplog.text
+
+
+def test_update_that_only_turns_the_protection_on_is_recorded_as_finished() -> None:
+    """Healing and maintenance wait for an unfinished change."""
+    world = FakeStack()
+    world.resize(1, ProtectMachines="false")
+    world.resize(1, ProtectMachines="true")
+    state = world.stack().state
+    assert (state.settled, state.digest) == (True, world.digest)
+
+
+def test_departure_lifts_a_protection_that_ec2_could_not_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1"}, settings={"ProtectMachines": "false"})
+    world.resize(1)
+    world.instances.protected.update(world.machines)
+    monkeypatch.setattr(world.instances, "is_protected", lambda _: None)
+    world.delete()
+    assert (world.list_member_names(), world.machines) == (["m1"], {})

@@ -376,3 +376,27 @@ def test_invalid_names_are_refused(names: list[str], message: str) -> None:
     properties = events.build_cluster_properties(["etcd-1@10.0.0.5/i-0123456789abcdef0"]) | {"Names": names}
     with pytest.raises(InvalidRequest, match=message):
         parse_properties(CLUSTER_RESOURCE_TYPE, properties)
+
+
+def test_rollback_of_a_growth_gives_route_53_time_to_withdraw_the_members() -> None:
+    world, timeline = create_stack(1)
+    old = world.member_entries
+    world.resize(2)
+    world.zone.pending_seconds = PROPAGATION_SECONDS - 5
+    world.roll_back_cluster(old)
+    timeline.record()
+    assert timeline.measure_notice() >= world.zone.pending_seconds + CLIENT_CACHE_SECONDS
+
+
+def test_shrink_waits_for_a_withdrawal_that_takes_longer_than_usual() -> None:
+    world, timeline = create_stack(2)
+    world.zone.pending_seconds = 2 * PROPAGATION_SECONDS
+    world.resize(1)
+    timeline.record()
+    assert timeline.measure_notice() >= world.zone.pending_seconds + CLIENT_CACHE_SECONDS
+
+
+def test_names_of_a_removed_member_are_forgotten_once_its_records_are_withdrawn() -> None:
+    world, _ = create_stack(2)
+    world.resize(1)
+    assert {names.address for names in world.stack().state.dns_names} == world.voter_addresses

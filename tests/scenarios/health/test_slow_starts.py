@@ -7,8 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.engine.startup import MIN_RESTART_SECONDS, explain_pending_start
+from etcd_resize.errors import Refused
+from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.resources.last_snapshot import POLL_INTERVAL_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.repair.workflow import RepairWorkflow
@@ -176,3 +180,21 @@ def test_deletion_waits_for_starting_members_to_take_the_last_snapshot() -> None
     world = create_stack_with_starts(replace(SLOW, start=200), 1, 2, 3)
     world.delete()
     assert any(line.startswith("snapshot") for line in world.etcd.history)
+
+
+def test_deletion_stops_waiting_for_starting_members_while_a_snapshot_still_fits() -> None:
+    world = create_stack_with_starts(HANGING, 1, 2, 3)
+    deadline = world.clock.now + world.budget
+    with pytest.raises(Refused, match="cannot take the last snapshot"):
+        world.delete()
+    assert deadline - world.clock.now >= SNAPSHOT_TIMEOUT_SECONDS - POLL_INTERVAL_SECONDS
+
+
+def test_member_that_the_stack_has_just_restarted_is_awaited_although_its_agent_is_silent() -> None:
+    world = create_stack_with_starts(SMALL_AND_HANGING, 2)
+    get_host(world, 2).machine.is_silent = True
+    world.stack().record_planned_restart(world.etcd.members[1])
+    world.clock.sleep(MIN_RESTART_SECONDS - 30)
+    assert explain_pending_start(world.stack())
+    world.clock.sleep(60)
+    assert not explain_pending_start(world.stack())

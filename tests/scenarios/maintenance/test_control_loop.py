@@ -17,13 +17,16 @@ from etcd_resize.model.plan import (
     Drain,
     MoveLeader,
     Plan,
+    Promote,
     RemoveMember,
     RestartMember,
     Step,
     StopEtcd,
     UnprotectInstance,
     Wait,
+    WaitUntilStable,
 )
+from etcd_resize.planning.rules import Progress
 from tests.support.fakes.clock import FakeClock
 
 LEADER, FOLLOWER = (Member(number, f"etcd-{number}", (f"http://10.0.0.{number}:2380",)) for number in (1, 2))
@@ -87,3 +90,15 @@ def test_pauses_grow_with_the_wait_up_to_a_second(
         1 + fraction
     )
     assert polls[-1] - polls[-2] == pytest.approx(1)
+
+
+def test_each_promotion_restarts_the_stabilization() -> None:
+    clock, promoted_at = FakeClock(), list[float]()
+
+    def plan_promotions(_: None, progress: Progress) -> Plan:
+        step = Promote(FOLLOWER) if progress.healthy_for >= 30 else WaitUntilStable(30)
+        return Plan("grow", (step,) if len(promoted_at) < 2 else ())
+
+    loop = ControlLoop({Promote: lambda _: promoted_at.append(clock.now)}, clock, clock.now + 800)
+    loop.run(lambda: None, plan_promotions)
+    assert promoted_at[1] - promoted_at[0] >= 30

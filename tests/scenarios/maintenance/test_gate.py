@@ -8,6 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
+from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.plan_gate import PlanGate
 from etcd_resize.errors import MalformedRecord, Overtaken, Refused, Retryable
 from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, Gate, LockHeld
@@ -19,7 +21,7 @@ from etcd_resize.model.plan import Defragment, Drain, MoveLeader, Plan, RemoveMe
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.disruptions import Disruption, find_disruption
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.events import STATE_PREFIX, build_cluster_properties, build_event
 from tests.support.fakes.stack import FakeStack
 
 DAY_SECONDS = 86400.0
@@ -324,3 +326,19 @@ def test_event_that_is_overtaken_after_the_review_takes_no_step(
     with pytest.raises(Overtaken):
         world.send_cluster_event(entries[:2], "update")
     assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_recovery_overtakes_a_stale_lock(world: FakeStack) -> None:
+    stack = world.stack()
+    properties = build_cluster_properties(world.member_entries)
+    request = parse_request(
+        build_event("Update", CLUSTER_RESOURCE_TYPE, properties, physical_id="etcd/cluster")
+    )
+    lock = stack.acquire_lock(request)
+    lock.write_state(replace(lock.state, recovery=replace(lock.state.recovery, unfinished=True)))
+    store_lock_of_release_0_8(world, DAY_SECONDS)
+    view = read_view(world)
+    plan = Plan("remove a member", (RemoveMember(view.members[2]),))
+    executor = StepExecutor(stack, request, world.clock.now + world.budget)
+    with executor.open_gate(stack.connect(stack.state), is_rollback=False) as gate:
+        assert gate.review(view, lambda _: plan) == plan

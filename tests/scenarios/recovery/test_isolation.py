@@ -1,11 +1,17 @@
-"""Test by which cluster's quorum the function decides whether it may stop the members that have diverged."""
+"""Test that the functions can save the members that have diverged, and that no update discards their data first."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.errors import Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.recovery.isolation import handle_isolation_request
+from tests.support.fakes.cloudformation import get_entry_address
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.stack import FakeStack
 
@@ -37,3 +43,29 @@ def test_diverged_members_are_saved_although_no_etcd_responds() -> None:
     for number in (1, 2, 3):
         world.kill(number)
     assert tuple(isolate_members(world, *MEMBER_NAMES)) == MEMBER_NAMES
+
+
+def assert_update_is_refused_after_a_split(world: FakeStack) -> None:
+    world.kill(3)
+    world.etcd.split = {get_entry_address(world.member_entries[2]): (0xBAD, 100)}
+    check_cluster_health(world.stack())
+    world.etcd.split = {}  # The member has stopped, so only the health history shows the split.
+    with pytest.raises(Refused, match="etcd-3 may have writes that the cluster lacks"):
+        world.send_settings_event(StabilizationSeconds="7")
+
+
+def test_update_that_would_continue_an_unfinished_resize_is_refused() -> None:
+    world = FakeStack()
+    world.resize(3)
+    state, version = world.bucket.read_state(STATE_PREFIX)
+    world.bucket.write_state(STATE_PREFIX, replace(state, settled=False), version)
+    assert_update_is_refused_after_a_split(world)
+
+
+def test_any_update_of_a_stack_with_existing_endpoints_is_refused() -> None:
+    """Such a stack reconciles its members in each update, even after the last other member has left."""
+    world = FakeStack(existing={"m1": "10.9.0.1"})
+    world.resize(3)
+    del world.etcd.members[0]
+    world.reconcile(world.member_entries)
+    assert_update_is_refused_after_a_split(world)

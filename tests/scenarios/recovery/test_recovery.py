@@ -5,26 +5,36 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import bcrypt
 import pytest
+from cryptography import x509
 
 from etcd_resize.errors import Refused, Retryable, Unfinished
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
+from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview, RecoverySource
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.recovery import procedure
 from etcd_resize.recovery.member_data import MemberDataClient
 from tests.support.fakes import events
+from tests.support.fakes.certificates import TlsCluster
 from tests.support.fakes.recovery_stacks import (
     SNAPSHOT_URI,
     add_readable_snapshot,
     create_damaged_stack,
     get_member_machine,
     request_recovery,
+    take_fake_snapshot,
+    terminate_members,
 )
+from tests.support.fakes.simulated_recovery import DAMAGED_DATA_OUTPUT
 from tests.support.fakes.stack import FakeStack
 
 
@@ -156,6 +166,7 @@ def test_cluster_with_foreign_members_is_not_stopped() -> None:
     reason = "the cluster has members outside this stack (more-1"
     assert request_recovery(world, snapshot=SNAPSHOT_URI, check=True)["Refused"].startswith(reason)
     assert request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"].startswith(reason)
+    assert request_recovery(world)["Refused"].startswith(reason)
     address = next(iter(world.bucket.members)).partition("@")[2]
     add_readable_snapshot(world, members=(f"etcd-1@{address}", "more-1@10.9.9.1"))
     world.kill(1)  # Now only the snapshot reveals the foreign members.
@@ -177,7 +188,9 @@ def test_lost_members_are_replaced_if_foreign_members_keep_quorum() -> None:
     world.kill(1)
     get_member_machine(world, 1).has_data = False
     world.bucket.snapshots.append(SNAPSHOT_URI)
-    assert request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"].endswith("run etcd-resize repair")
+    for is_preview in (True, False):
+        reply = request_recovery(world, snapshot=SNAPSHOT_URI, check=is_preview)
+        assert reply["Refused"].endswith("run etcd-resize repair")
     assert request_recovery(world, check=True)["Outlook"]["has_quorum"]
     assert request_recovery(world, lossless=True) == {"Replace": "etcd-1"}
     report = health.check_cluster_health(world.stack())
@@ -514,3 +527,97 @@ def test_nothing_is_replaced_automatically_during_a_repair() -> None:
     waits = "etcd-resize repair has not finished"
     assert waits in healing.heal_dead_member(world.stack(), report, 300).step_text
     assert waits in healing.replace_outdated_members_if_due(world.stack(), report, 30, "Tue-03:00").step_text
+
+
+def test_each_stop_command_has_the_certificate_of_its_own_member() -> None:
+    world, certificates = TlsCluster(2), dict[str, x509.Certificate]()
+    terminate_members(world, 1)
+    world.call_after_change("rest etcd-2", lambda: certificates.update(world.read_certificates()))
+    request_recovery(world)
+    names = certificates["etcd-2"].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert world.find_instance(2).identity.address in map(str, names.get_values_for_type(x509.IPAddress))
+
+
+def test_unreadable_snapshot_is_not_taken_for_the_absence_of_data() -> None:
+    world = create_damaged_stack(1, gone=(1,))
+    world.bucket.snapshots.append(SNAPSHOT_URI)
+    assert f"cannot read {SNAPSHOT_URI}" in request_recovery(world)["Refused"]
+
+
+def test_preview_does_not_offer_the_data_of_a_member_that_is_given_up() -> None:
+    world = create_damaged_stack(3, dead=(1, 2))
+    get_member_machine(world, 1).revision += 7
+    preview = from_dict(RecoveryPreview, request_recovery(world, check=True, give_up=["etcd-1"])["Outlook"])
+    assert {source.member for source in preview.sources} == {"etcd-2", "etcd-3"}
+
+
+def test_preview_refuses_to_rebuild_a_majority_that_only_lacks_a_leader() -> None:
+    world = create_damaged_stack(3)
+    world.etcd.elects_at = float("inf")
+    assert "--give-up" in request_recovery(world, check=True)["Refused"]
+
+
+def test_earlier_crash_of_etcd_does_not_make_a_full_disk_count_as_damaged_data(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_damaged_stack(1, dead=(1,))
+    get_member_machine(world, 1).unrestorable, get_statuses = True, world.get_statuses
+
+    def report_earlier_crash(identities: list[Identity]) -> dict[Identity, InstanceStatus]:
+        statuses = get_statuses(identities).items()
+        return {identity: replace(status, fatal_error=DAMAGED_DATA_OUTPUT) for identity, status in statuses}
+
+    monkeypatch.setattr(world, "get_statuses", report_earlier_crash)
+    reply = request_recovery(world)
+    assert "correct this on an instance" in reply["Refused"]
+    assert "FailedSource" not in reply
+
+
+def test_resumed_cluster_is_given_time_to_elect_a_leader() -> None:
+    world = create_damaged_stack(3)
+    add_readable_snapshot(world)
+    for machine in world.machines.values():
+        machine.unsendable = True
+    world.call_after_change("wake etcd-3", lambda: setattr(world.etcd, "elects_at", world.clock.now + 10))
+    assert "the cluster is unchanged" in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
+    assert world.etcd.has_quorum
+
+
+def test_snapshot_of_another_cluster_at_the_same_address_is_refused() -> None:
+    world = create_damaged_stack(1)
+    add_readable_snapshot(world, members=(f"orders-1@{get_member_machine(world, 1).identity.address}",))
+    assert "is a snapshot of another cluster" in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
+    assert not world.etcd.history
+
+
+def test_snapshot_that_has_failed_gives_way_to_an_older_one() -> None:
+    world = create_damaged_stack(1, gone=(1,))
+    older, failed = (take_fake_snapshot(world, revision) for revision in (50, 60))
+    failed_sources = [to_dict(RecoverySource(uri=failed, problem="it is damaged", is_damaged=True))]
+    assert request_recovery(world, failed_sources=failed_sources) == {"NoData": older}
+
+
+def test_update_that_hangs_without_a_quorum_does_not_block_the_repair() -> None:
+    world = create_damaged_stack(3, gone=(1, 3))
+    with world.sending_events():
+        assert request_recovery(world) == {"Replace": "etcd-1, etcd-3"}
+
+
+def test_preview_names_the_users_that_a_restore_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_damaged_stack(1)
+    add_readable_snapshot(world)
+    prepared = world.bucket.restorations[SNAPSHOT_URI], LeaseSummary(users=("billing",))
+    monkeypatch.setattr(world.bucket, "join_snapshot_parts_and_revoke_leases", Mock(return_value=prepared))
+    monkeypatch.setattr(Gateway, "auth", Mock(return_value=[{"users": ["billing", "orders"]}]))
+    reply = request_recovery(world, snapshot=SNAPSHOT_URI, check=True)
+    assert from_dict(RecoveryPreview, reply["Outlook"]).vanishing_users == ("orders",)
+
+
+def test_snapshot_must_fit_the_version_that_the_members_actually_run() -> None:
+    world = FakeStack()
+    members = [world.launch_member("etcd-1")]
+    get_member_machine(world, 1).version = "3.5.16"
+    world.reconcile(members)
+    add_readable_snapshot(world, version="3.6.0")
+    assert "3.5" in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
+    assert not get_member_machine(world, 1).stopped

@@ -7,6 +7,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes import restore_source
+from tests.support.fakes.crashes import Killed
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.recovery_steps import count_writes, create_slow_stack, get_host, get_instance, repair
@@ -229,3 +231,33 @@ def test_restore_gives_way_to_a_recovery_that_began_during_its_preparation(
     reply = request_recovery(world, snapshot=world.bucket.snapshots[0])
     assert "another etcd-resize repair or restore is running" in reply["Refused"]
     assert world.etcd.history == []
+
+
+def test_repair_that_has_promised_to_lose_nothing_does_not_fall_back_to_other_data() -> None:
+    world, _ = fail_restore_on_a_very_slow_first_member()
+    assert request_recovery(world, check=True)["Outlook"]["has_quorum"]
+    first_member = world.state.first_member
+    assert first_member
+    call_after(world, 30, lambda: world.destroy(first_member.instance))
+    assert "run etcd-resize repair again" in request_recovery(world, lossless=True)["Refused"]
+    assert count_steps(world, "begin") == 1
+
+
+def test_repair_after_an_interrupted_restore_waits_until_the_old_cluster_serves_again() -> None:
+    world = create_slow_stack(3, PROFILES["2GiB-tight"].select_steps("start"))
+    world.call_after_change("rest etcd-3", Mock(side_effect=Killed))
+    with pytest.raises(Killed):
+        request_recovery(world, snapshot=world.bucket.snapshots[0])
+    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+    assert request_recovery(world, "run-2") == {"Replace": ""}
+    assert (count_steps(world, "begin"), count_writes(world)) == (0, 2)
+
+
+def test_members_serve_until_a_slow_staging_has_finished() -> None:
+    world, stopped_at = create_slow_stack(1, replace(PROFILES["tiny"], unpack=60)), list[float]()
+    host = get_host(world, 1)
+    host.enable_staging()
+    world.call_after_change("rest etcd-1", lambda: stopped_at.append(world.clock.now))
+    restore(world)
+    assert host.has_used_staged_data
+    assert stopped_at[0] >= host.stages_until

@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import Refused, Retryable, Unfinished
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
+from etcd_resize.errors import Missing, Refused, Retryable, Unfinished
 from etcd_resize.handlers import health
 from etcd_resize.model.membership import Identity
 from tests.support.fakes import events
@@ -319,3 +320,49 @@ def test_missing_state_refuses_changes() -> None:
     assert world.bucket.states == {}
     world.bucket.states[events.STATE_PREFIX] = lost
     world.resize(3)
+
+
+def test_update_takes_no_lock_if_the_state_was_just_deleted() -> None:
+    """The lock would store an empty state, in which the members seem to belong to another stack."""
+    world = FakeStack()
+    properties = events.build_cluster_properties(world.create_cluster(1))
+    event = events.build_event("Update", CLUSTER_RESOURCE_TYPE, properties, physical_id="etcd/cluster")
+    del world.bucket.states[events.STATE_PREFIX]
+    with pytest.raises(Missing):
+        world.stack().acquire_lock(parse_request(event))
+    assert events.STATE_PREFIX not in world.bucket.states
+
+
+def test_update_whose_state_is_deleted_midway_fails_instead_of_falling_silent() -> None:
+    world = FakeStack()
+    members = world.create_cluster(3)
+    world.call_after_change("snapshot etcd-2", lambda: world.bucket.states.pop(events.STATE_PREFIX))
+    with pytest.raises(Missing):
+        world.send_cluster_event(members[:2])
+    assert len(world.etcd.voters) == 3
+
+
+def test_rollback_restores_the_settings_although_the_state_is_missing() -> None:
+    world = FakeStack()
+    world.resize(1)
+    settings = world.settings
+    world.send_settings_event(ProtectMachines="false")
+    del world.bucket.states[events.STATE_PREFIX]
+    world.roll_back_settings(settings)
+    assert world.stack().settings.protect
+
+
+def test_rollback_of_the_settings_withdraws_the_trust_in_a_new_ca() -> None:
+    world = FakeStack(settings={"Tls": "on"})
+    world.resize(1)
+
+    def read_ca_bundle() -> str:
+        authority = world.stack().authority
+        assert authority
+        return authority.get_ca_bundle()
+
+    settings, bundle = world.settings, read_ca_bundle()
+    world.send_settings_event(TlsAuthorities="1,2")
+    assert read_ca_bundle() != bundle
+    world.roll_back_settings(settings)
+    assert read_ca_bundle() == bundle

@@ -251,3 +251,18 @@ def test_members_can_be_replaced_by_another_instance_type(
         member.launch_settings["InstanceType"] for member in world.bucket.read_state(STATE_PREFIX)[0].members
     ]
     assert sorted(types) == sorted([instance_type] * len(replaced) + ["t4g.small"] * (3 - len(replaced)))
+
+
+def test_late_delete_does_not_change_the_user_data_of_a_member_that_stays() -> None:
+    world = FakeStack()
+    first = world.send_member_event(IDENTITY)
+    world.send_member_event(IDENTITY, "Delete")
+    world.send_settings_event(InstanceType="t4g.large")
+    assert world.send_member_event(IDENTITY, "Update") == first
+
+
+def test_event_does_not_respond_with_the_record_of_a_concurrent_event() -> None:
+    world = FakeStack()
+    world.bucket.s3.before_next_write = lambda: world.send_member_event(IDENTITY)
+    with pytest.raises(Refused, match="another event has written the record"):
+        world.send_member_event(IDENTITY)

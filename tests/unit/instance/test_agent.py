@@ -360,11 +360,13 @@ def test_recovering_instance_reports_stopped_only_after_failure(instance: FakeIn
     assert (fetch_status().stopped, fetch_status().revision) == (True, 7)
     order = agent.build_join_command("etcd-1=http://127.0.0.1:2380", "new", restore="data - 5", token="t-1")
     agent.AgentClient().send_command(IDENTITY, order)
-    assert (fetch_status().stopped, fetch_status().last_message) == (False, "is restoring data")
-    agent.AgentClient().send_command(IDENTITY, order)
-    with pytest.raises(Retryable, match="the last command is not complete yet"):
-        agent.AgentClient().send_command(IDENTITY, order.replace("t-1", "t-2"))
-    go.touch()
+    try:
+        assert (fetch_status().stopped, fetch_status().last_message) == (False, "is restoring data")
+        agent.AgentClient().send_command(IDENTITY, order)
+        with pytest.raises(Retryable, match="the last command is not complete yet"):
+            agent.AgentClient().send_command(IDENTITY, order.replace("t-1", "t-2"))
+    finally:
+        go.touch()
     wait_until(lambda: fetch_status().stopped, "it rests again")
     assert (fetch_status().revision, fetch_status().last_message) == (7, "cannot restore data: no space left")
 
