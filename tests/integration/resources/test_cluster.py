@@ -25,6 +25,7 @@ def stack(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[ProcessS
     stack.stop()
 
 
+@pytest.mark.ci
 def test_removed_leader_hands_over_the_leadership_and_exits(stack: ProcessStack) -> None:
     stack.resize(3)
     third = stack.get_machine(3)

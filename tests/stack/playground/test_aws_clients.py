@@ -34,7 +34,7 @@ from playground.client.local import Playground
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.clock import FakeClock
 
-pytestmark = pytest.mark.stack
+pytestmark = [pytest.mark.stack, pytest.mark.ci]
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 PREFIX = "etcd/stacks/etcd"

@@ -89,8 +89,13 @@ def test_damaged_meta_page_falls_back_to_second_one() -> None:
     ("description", "tool", "backup_command"),
     [
         ("a gzip file", "gzip", ["gzip", "-c"]),
-        ("a zstd file", "zstd", ["zstd", "-c"]),
-        ("a zip archive", "unzip", [sys.executable, "-m", "zipfile", "-c", "/dev/stdout"]),
+        pytest.param("a zstd file", "zstd", ["zstd", "-c"], marks=pytest.mark.ci),
+        pytest.param(
+            "a zip archive",
+            "unzip",
+            [sys.executable, "-m", "zipfile", "-c", "/dev/stdout"],
+            marks=pytest.mark.ci,
+        ),
         ("a tar archive", "tar", ["tar", "-cf", "-"]),
         ("a member's database file", "openssl", ["head", "-c", "-32"]),
     ],
