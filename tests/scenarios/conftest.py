@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fakes.speedups import speed_up_fake_stacks
+from tests.support.fakes.speedups import poll_rarely, speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -14,6 +14,6 @@ def _speed_up_tests() -> Iterator[None]:
 
 
 @pytest.fixture
-def rare_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the pauses of a long wait keep growing, so that minutes on the fake clock cost only a few polls."""
-    monkeypatch.setattr("etcd_resize.engine.control_loop.MAX_BACKOFF_SECONDS", 20.0)
+def rare_polls() -> Iterator[None]:
+    with poll_rarely():
+        yield

@@ -44,6 +44,7 @@ from tests.support.fakes.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.crashes import Killed
+from tests.support.fakes.durations import Durations, draw_durations, find_advised_wait
 from tests.support.fakes.epilogue import TotalLoss
 from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
@@ -53,6 +54,7 @@ from tests.support.fakes.simulated_recovery import (
     SimulatedStack,
     build_member_stack,
 )
+from tests.support.fakes.speedups import poll_rarely
 from tests.support.fakes.updates.instrumentation import watch_etcd_changes
 from tests.support.fakes.updates.schedules import run_schedule
 
@@ -107,6 +109,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         damaged_data_output=st.sampled_from((DAMAGED_DATA_OUTPUT, MEMORY_FAULT_OUTPUT)),
         restore_from=st.sampled_from(("", ORIGIN_URI)),
         total_loss=RANDOMS.map(epilogue.draw_total_loss),
+        durations=RANDOMS.map(draw_durations),
     )
     def create_stack(
         self,
@@ -114,16 +117,22 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         damaged_data_output: str = DAMAGED_DATA_OUTPUT,
         restore_from: str = "",
         total_loss: TotalLoss | None = None,
+        durations: Durations | None = None,
     ) -> None:
+        sizing = durations.build_settings() if durations else {}
         self.total_loss = total_loss
         self.world = SimulatedStack(
-            settings={"Tls": "on", "EtcdVersion": "3.6.17", "RestoreFrom": restore_from},
+            settings={"Tls": "on", "EtcdVersion": "3.6.17", "RestoreFrom": restore_from, **sizing},
             bucket=AgeingBucket(on_snapshot=self.record_snapshot),
             instances=AgeingInstances(),
             damaged_data_output=damaged_data_output,
         )
         watch_etcd_changes(self.world)
         self.world.resize(size)
+        if durations:
+            self.transcript.append(repr(durations))
+            self.world.set_durations(durations)
+            self.world.enforce_lambda_limit()
         self.write_around_a_snapshot(is_damaged=False)
 
     def record_snapshot(self, uri: str, content: bytes) -> None:
@@ -426,7 +435,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             ).is_complete
             or situation.report.recovering
         ):
-            command = findings.choose_next_command(diagnose_problems(situation))
+            problems = diagnose_problems(situation)
+            command = findings.choose_next_command(problems) or find_advised_wait(problems)
             needs_user = any(host.is_firewalled or host.is_disk_full for host in self.world.hosts.values())
             if needs_user and (not command or FIREWALL_ADVICE in error):
                 self.fix_disks_and_firewalls()
@@ -450,6 +460,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
                 "restore", lambda operations: self.restore(operations, self.list_intact_snapshots()[-1])
             )
         match command.split()[1:]:
+            case ["status", "--wait", seconds]:
+                return self.run_command(command, lambda _: self.world.clock.sleep(int(seconds)))
             case ["repair"]:
                 return self.run_command("repair", self.repair)
             case ["restart", *names]:
@@ -475,6 +487,7 @@ def find_members_to_give_up(error: str) -> list[str]:
     return match[1].split(",") if match else []
 
 
+@poll_rarely()
 def run_random_sequences(examples: int = EXAMPLES, seed_value: int = SEED) -> None:
     run_state_machine_as_test(
         seed(seed_value)(lambda: RecoveryStateMachine()),  # noqa: PLW0108 - The seed must not stick to the class.

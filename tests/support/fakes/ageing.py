@@ -50,7 +50,11 @@ class AgeingBucket(FakeBucket):
         self.stored[cluster] = replace(self.stored[cluster], uri=uri)
         member = next(iter(self.members)).rpartition("/")[2]
         self.restorations[uri] = RestoreSnapshot(
-            uri, "0" * 64, 1000, revision=parsed_name.revision if parsed_name else 0, members=(member,)
+            uri,
+            "0" * 64,
+            self.snapshot_bytes or 1000,
+            revision=parsed_name.revision if parsed_name else 0,
+            members=(member,),
         )
         # Because of this lease, a recovery starts from an edited copy, which expires much sooner.
         self.surveys[uri] = LeaseSummary(revoked=1)

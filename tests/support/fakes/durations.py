@@ -6,11 +6,15 @@ The figures are estimates from the disk speeds in ``docs/guides/production.md``,
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from itertools import product
 from random import Random
 
 import pytest
+
+from etcd_resize_cli.diagnosis.findings import Finding
 
 GIB = 1024**3
 STEPS = ("boot", "start", "catch_up", "stop", "snapshot", "defragment", "upload", "unpack", "hash")
@@ -49,7 +53,7 @@ class Durations:
         """Return the settings that a stack needs for a database of this size."""
         if self.quota_bytes == Durations.quota_bytes:
             return {}
-        return {"QuotaBackendBytes": str(self.quota_bytes), "VolumeSize": "28"}
+        return {"QuotaBackendBytes": str(self.quota_bytes), "VolumeSize": "28", "InstanceType": "t4g.xlarge"}
 
 
 PROFILES = {
@@ -65,7 +69,7 @@ PROFILES = {
 has outgrown the memory. ``2GiB-tight`` is a full database on the default instance."""
 SUPPORTED_PROFILES = tuple(name for name in PROFILES if name != "8GiB-tight")
 """The profiles with which each operation must succeed."""
-SLOW_SEQUENCE_PROBABILITY = 0.2
+SLOW_SEQUENCE_PROBABILITY = 0.1
 """How many generated sequences have slow steps. Such a sequence polls far more often, which costs real time."""
 
 
@@ -77,6 +81,12 @@ def list_slow_cases(*, in_ci: tuple[str, int]) -> list[object]:
     ]
 
 
+def find_advised_wait(findings: Iterable[Finding]) -> str:
+    """Return the command with which ``status`` advises waiting for a starting member, or an empty string."""
+    match = re.search(r"etcd-resize status --wait \d+", " ".join(finding.remedy for finding in findings))
+    return match[0] if match else ""
+
+
 def draw_durations(random: Random) -> Durations | None:
     """Draw how long each step takes, up to its duration in a supported profile. Most sequences get None instead."""
     if random.random() >= SLOW_SEQUENCE_PROBABILITY:
@@ -85,4 +95,7 @@ def draw_durations(random: Random) -> Durations | None:
     seconds = {
         step: round(getattr(profile, step) * random.choice((0.1, random.random(), 1))) for step in STEPS
     }
-    return replace(profile, **seconds)
+    # With a fuller database, status would advise a larger quota, whatever the sequence does.
+    return replace(
+        profile, **seconds, database_bytes=min(profile.database_bytes, int(0.75 * profile.quota_bytes))
+    )

@@ -45,6 +45,7 @@ from tests.support.fakes.clock import FakeClock
 SERVING = Health(serving=True, reachable=True, version="3.5.16")
 DOWN = Health(serving=False, problem="cannot be reached")
 _replace_cached = lru_cache(replace)
+SNAPSHOT_CHUNK_SECONDS = 10.0
 SETTLING_SECONDS = 5.0
 """etcd adds a member only if a quorum of the enlarged cluster has been connected for this long."""
 
@@ -383,7 +384,11 @@ class FakeGateway:
 
     def stream_snapshot(self, source: Member) -> Iterator[bytes]:
         yield b"half of the data"
-        self.cluster.clock.sleep(self.cluster.snapshot_seconds)
+        clock = self.cluster.clock
+        ends_at = clock.now + self.cluster.snapshot_seconds
+        while ends_at - clock.now > SNAPSHOT_CHUNK_SECONDS:  # A timeout can strike between two chunks.
+            clock.sleep(SNAPSHOT_CHUNK_SECONDS)
+        clock.sleep(max(0.0, ends_at - clock.now))
         if self.cluster.failing_snapshots or source.id in self.cluster.down:
             self.cluster.failing_snapshots -= 1
             raise Retryable(f"snapshot from {source.label}: broke off")

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.engine.services import Attributes
@@ -33,13 +34,23 @@ class LambdaLimit:
     is_enforced: bool = False
     timeout_count: int = 0
     """How many invocations Lambda has ended."""
-    _ends_at: float = math.inf
+    _end_by_thread: dict[int, float] = field(default_factory=dict)
+    """When the running invocation ends, by the ID of its thread. Invocations that overlap have a thread each."""
+    _last_tick: float = 0.0
+
+    @property
+    def _ends_at(self) -> float:
+        return self._end_by_thread.get(threading.get_ident(), math.inf)
+
+    @_ends_at.setter
+    def _ends_at(self, time: float) -> None:
+        self._end_by_thread[threading.get_ident()] = time
 
     @contextmanager
     def limit_invocation(self) -> Iterator[None]:
         """Run the block as one invocation, and raise LambdaTimeout from the sleep that exceeds the limit."""
         try:
-            with self._end_after(MAX_INVOCATION_SECONDS):
+            with self._end_after(MAX_INVOCATION_SECONDS if self.is_enforced else math.inf):
                 yield
         except LambdaTimeout:
             self.timeout_count += 1
@@ -48,8 +59,7 @@ class LambdaLimit:
     @contextmanager
     def _end_after(self, seconds: float) -> Iterator[None]:
         outer_end = self._ends_at
-        if self.is_enforced:
-            self._ends_at = self.clock.now + seconds
+        self._ends_at = self.clock.now + seconds
         try:
             yield
         finally:
@@ -59,7 +69,7 @@ class LambdaLimit:
         """Wrap the invoker of the proxy function, so that a response is lost if it takes longer than its timeout."""
 
         def invoke_with_timeout(event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
-            if not self.is_enforced or self.clock.now + seconds >= self._ends_at:
+            if self.clock.now + seconds >= self._ends_at:
                 return invoke(event, seconds)
             with suppress(LambdaTimeout), self._end_after(seconds):
                 return invoke(event, seconds)
@@ -70,8 +80,9 @@ class LambdaLimit:
     def end_overdue_invocation(self) -> None:
         """Turn the clock back to the limit and raise LambdaTimeout, if a sleep has passed the limit."""
         if self.clock.now > self._ends_at:
-            self.clock.now, self._ends_at = self._ends_at, math.inf
+            self.clock.now, self._ends_at = max(self._ends_at, self._last_tick), math.inf
             raise LambdaTimeout
+        self._last_tick = self.clock.now
 
     def deliver_event(self, handle_event: Callable[[], Attributes]) -> Attributes:
         """Attempt an event up to three times. Raises Refused after CloudFormation's timeout if none has responded."""

@@ -37,6 +37,7 @@ from etcd_resize_cli.restart import gate, procedure
 from tests.support.fakes import events
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.durations import Durations, draw_durations, find_advised_wait
 from tests.support.fakes.etcd import FakeGateway
 from tests.support.fakes.failed_stack import LifecycleOperations, StackLifecycle
 from tests.support.fakes.simulated_recovery import SimulatedStack
@@ -135,12 +136,16 @@ class Scenario:
     """One generated cluster, and the commands that a user runs on it."""
 
     def __init__(self, seed: int, patch: pytest.MonkeyPatch, size: int = 0, *, tls: bool = False) -> None:
-        """Create a cluster that etcd-1 leads. Without ``size``, the seed chooses one."""
+        """Create a cluster that etcd-1 leads. Without ``size``, the seed chooses one, and may slow the steps down."""
         self.random, self.transcript = random.Random(seed), [f"seed {seed}"]  # noqa: S311
-        self.world = world = WatchedStack(settings={"Tls": "on"} if tls else {})
+        durations = None if size else draw_durations(random.Random(f"durations {seed}"))  # noqa: S311
+        sizing = durations.build_settings() if durations else {}
+        self.world = world = WatchedStack(settings={"Tls": "on", **sizing} if tls else sizing)
         self.slow_ids: set[int] = set()
         self.seconds_between_commands = 300.0
         world.resize(size or self.random.choice((1, 2, 3, 4, 5, 5)))
+        if durations:
+            self.slow_down(durations)
         world.write()
         world.take_snapshot()
         self.unsaved_write, self.revision = world.write(), world.etcd.revision
@@ -196,6 +201,11 @@ class Scenario:
             lambda *_, managed: world.operations.instances.list_instances(managed),
         )
 
+    def slow_down(self, durations: Durations) -> None:
+        self.transcript.append(repr(durations))
+        self.world.set_durations(durations)
+        self.world.enforce_lambda_limit()
+
     def restart_instances(self, instances: list[str]) -> None:
         for is_powered in (False, True):
             for instance in instances:
@@ -213,6 +223,8 @@ class Scenario:
         for fault in self.random.choices(FAULTS, k=count):
             numbers = range(1, len(self.world.member_entries) + 1)
             self.inject_fault(fault, *self.random.sample(numbers, min(2, len(numbers))))
+        if self.world.durations.start:
+            self.inject_fault("rebooted", self.random.randint(1, len(self.world.member_entries)))
         if self.random.random() < 0.25:
             self.fail_stack(self.random.choice(FAILED_STATUSES), is_protected=self.random.random() < 0.5)
 
@@ -257,8 +269,8 @@ class Scenario:
         host.has_crashed |= fault == "crashed"
         for other in world.hosts.values():
             other.is_firewalled |= fault == "all hidden" or (fault == "hidden" and other is host)
-        if fault == "stopped":
-            world.set_power(instance, is_powered=False)
+        if fault in {"stopped", "rebooted"}:
+            world.set_power(instance, is_powered=fault == "rebooted")
         elif fault == "terminated":
             world.destroy(instance)
 
@@ -309,6 +321,8 @@ class Scenario:
         self.transcript.append(f"$ {command}")
         try:
             match command.split():
+                case ["status", "--wait", seconds]:
+                    world.clock.sleep(int(seconds))
                 case ["schedules"]:
                     self.run_schedules()
                 case ["defragment", "small" | "large" as size]:
@@ -383,7 +397,10 @@ class Scenario:
     def check_status(self) -> tuple[Situation, str]:
         """Check that ``status`` claims nothing that is false, and return its situation and its next command."""
         self.world.synchronize()
+        had_quorum = self.world.etcd.has_quorum
         situation = LifecycleOperations(self.lifecycle).observe_cluster()
+        if self.world.etcd.has_quorum and not had_quorum:  # A member has started during the observation.
+            return self.check_status()
         verdict = judge_cluster(situation)
         findings = verdict.findings
         headline, command = format_health_headline("etcd", verdict), choose_next_command(findings)
@@ -392,6 +409,7 @@ class Scenario:
         assert not ("is fine" in headline and (command or not situation.is_healthy))
         assert self.world.etcd.has_quorum or not headline.startswith("etcd works")
         assert verdict.is_healthy != bool(verdict.problems)
+        command = command or find_advised_wait(findings)
         if not (command or situation.is_healthy):
             etcd = self.world.etcd
             # Removals that leave a single voter look like --force-new-cluster, so a person must choose the data.

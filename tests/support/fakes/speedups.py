@@ -84,6 +84,13 @@ class SynchronousExecutor(Executor):
 
 
 @contextmanager
+def poll_rarely() -> Iterator[None]:
+    """Let the pauses of a long wait keep growing, so that minutes on the fake clock cost only a few polls."""
+    with patch("etcd_resize.engine.control_loop.MAX_BACKOFF_SECONDS", 20.0):
+        yield
+
+
+@contextmanager
 def speed_up_fake_stacks() -> Iterator[None]:
     """Lengthen the poll interval, cache the rendered UserData, and run the proxy function without threads.
 

@@ -184,11 +184,11 @@ class FakeStack(FakeCloudFormation):
             self.etcd.probe_ports,
             self.resolve_name,
         )
-        store = self.bucket.open_store()
+        store, invoke = self.bucket.open_store(), create_invoker(lambda: inside)
+        if self.etcd.snapshot_seconds or self.etcd.defragment_seconds:
+            invoke = self.lambda_limit.limit_response_time(invoke)
         return Services(
-            proxy=ProxyClient(
-                self.lambda_limit.limit_response_time(create_invoker(lambda: inside)), self.clock
-            ),
+            proxy=ProxyClient(invoke, self.clock),
             state_store=store,
             snapshots=self.bucket,
             restore_folder=self.bucket,
@@ -487,7 +487,11 @@ class FakeStack(FakeCloudFormation):
     ) -> None:
         assert machine.upload, "an older instance does not know this order"
         if name == "WAKE":
-            assert machine.stopped or "RESTORE=" not in machine.join_command, (
+            # The first member of a finished recovery still has its join command.
+            is_only_cluster = self.stack().state.cluster_id == self.etcd.cluster_id and all(
+                self._find_member(other) for other in self.machines.values() if other.stopped
+            )
+            assert machine.stopped or "RESTORE=" not in machine.join_command or is_only_cluster, (
                 "the old cluster wakes beside a new one"
             )
             was_stopped, machine.stopped, machine.join_command = machine.stopped, False, ""

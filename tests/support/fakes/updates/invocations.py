@@ -14,7 +14,7 @@ from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.crashes import Killed
-from tests.support.fakes.lambda_limit import RETRY_DELAYS_SECONDS
+from tests.support.fakes.lambda_limit import RETRY_DELAYS_SECONDS, LambdaTimeout
 
 MAX_EVENT_AGE_SECONDS = 3600
 """Lambda drops an event that is older."""
@@ -145,7 +145,7 @@ class Invocation:
                 self._clock.sleep(delay)
             self._crash_if_due()
             response = self.event.handle()
-        except (Killed, Unfinished) as error:
+        except (Killed, LambdaTimeout, Unfinished) as error:
             self.has_crashed_for_good = isinstance(error, Killed) and delay == RETRY_DELAYS_SECONDS[-1]
             return False
         except Overtaken:

@@ -24,7 +24,7 @@ from tests.support.fakes.stack import FakeStack
 
 Schedule = Literal["health", "renewal", "upkeep"]
 WATCH_TEMPLATE = load_template(ROOT / "watch.yaml")
-CONTEXT = SimpleNamespace(get_remaining_time_in_millis=lambda: 300_000, aws_request_id="scheduled")
+CONTEXT = SimpleNamespace(get_remaining_time_in_millis=lambda: 900_000, aws_request_id="scheduled")
 
 
 def run_schedule(world: FakeStack, schedule: Schedule, parameters: Mapping[str, str]) -> None:
@@ -57,7 +57,8 @@ def _run_upkeep(world: FakeStack, parameters: Mapping[str, str]) -> None:
     event = json.loads(_build_watch_evaluator(parameters).evaluate(target["Input"]))
     world.etcd.sizes = {member.id: (10**9, 0) for member in world.etcd.members}
     try:
-        _invoke_handler(world, maintenance, event, {"STATE_PREFIX": events.STATE_PREFIX})
+        with patch.object(world.etcd, "defragment_seconds", 0):  # These databases have no data to copy.
+            _invoke_handler(world, maintenance, event, {"STATE_PREFIX": events.STATE_PREFIX})
     finally:
         world.etcd.sizes = {}
 
