@@ -67,8 +67,15 @@ def test_full_database_accepts_writes_after_the_documented_commands(
 
 @pytest.mark.long
 def test_compaction_frees_every_member_of_a_full_cluster_and_keeps_the_current_values(
-    each_etcd: Path, tmp_path: Path, addresses: list[str], request: pytest.FixtureRequest
+    each_etcd: Path,
+    tmp_path: Path,
+    addresses: list[str],
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    # A large member would be skipped if its etcd did not report the free space directly after the compaction.
+    monkeypatch.setattr("etcd_resize.planning.housekeeping.LARGE_DATABASE_BYTES", QUOTA_BYTES)
+    monkeypatch.setattr("etcd_resize.planning.housekeeping.NEGLIGIBLE_FREE_FRACTION", 0.5)
     cluster = UnmanagedCluster(each_etcd, tmp_path, {f"m{number}": addresses[number] for number in (1, 2, 3)})
     request.addfinalizer(cluster.stop)
     cluster.wait_until_healthy()
