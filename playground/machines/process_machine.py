@@ -95,8 +95,9 @@ exec "$program" "$@"
 """,
     # There is no user etcd, because all files belong to the user who runs the playground.
     "id": "exit 1\n",
-    # Only sync individual files, because a global sync would flush the whole host.
-    "sync": '[ $# = 0 ] || command -p sync "$@"\n',
+    # Only sync individual files, because a global sync would flush the whole host. The Rust coreutils ignore
+    # the files unless they get the option -d, which they accept only once.
+    "sync": '[ "$1" != -d ] || shift\n[ $# = 0 ] || command -p sync -d "$@"\n',
 }
 
 
