@@ -51,7 +51,7 @@ def find_starting_members(
 
 def read_snapshot_size_if_needed(stack: ManagedStack, view: ClusterView | None) -> int | None:
     """Return the size of the newest snapshot if no member reports that of its database, and otherwise None."""
-    if view and any(member.health.db_size for member in view.members):
+    if view and (view.has_quorum or any(member.health.db_size for member in view.members)):
         return None
     try:
         return stack.services.snapshots.find_newest_snapshot_size(stack.cluster)

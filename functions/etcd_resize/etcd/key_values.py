@@ -191,8 +191,8 @@ def _download_batch(url: str, sha256: str) -> bytes:
     try:
         with (
             close_error_response(),
-            urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS) as response,
-        ):  # noqa: S310 - This is a presigned S3 URL.
+            urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS) as response,  # noqa: S310 - This is a presigned S3 URL.
+        ):
             content: bytes = response.read()
     except (OSError, HTTPException) as error:
         raise Retryable(
