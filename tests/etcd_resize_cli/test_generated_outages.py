@@ -73,7 +73,8 @@ def create_scenario(seed: int = 0, size: int = 0, commands: Sequence[str] = ()) 
     with pytest.MonkeyPatch.context() as patch:
         scenario = Scenario(seed, patch, size, tls="disconnect" in commands)
         try:
-            yield scenario
+            with scenario.account.replace_edges():
+                yield scenario
         except BaseException as error:
             error.add_note("\n".join(scenario.transcript))
             raise
@@ -119,13 +120,18 @@ def test_advice_leads_out_of_every_failed_status(status: str, shard: int) -> Non
             scenario.fail_stack(status, is_protected=is_protected)
             scenario.follow_advice()
             if status.startswith(("CREATE_", "ROLLBACK_", "DELETE_")):
-                assert scenario.lifecycle.status == "DELETE_COMPLETE"
+                assert scenario.stack.status == "DELETE_COMPLETE"
             elif status == "IMPORT_ROLLBACK_FAILED":
                 assert "AWS Support" in "".join(scenario.transcript)
             else:
                 assert scenario.check_status()[0].is_healthy
-                assert scenario.lifecycle.status.endswith("ROLLBACK_COMPLETE")
-                assert scenario.lifecycle.is_protected == is_protected
+                statuses = [event["ResourceStatus"] for event in scenario.stack.events]
+                assert any(status.endswith("ROLLBACK_COMPLETE") for status in statuses)
+                has_replaced_members = bool(scenario.account.list_requests("execute_change_set"))
+                assert statuses[-1].endswith(
+                    "UPDATE_COMPLETE" if has_replaced_members else "ROLLBACK_COMPLETE"
+                )
+                assert scenario.stack.is_protected == is_protected
 
 
 @pytest.mark.parametrize("shard", list_shards(30))

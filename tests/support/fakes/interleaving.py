@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from concurrent.futures import Future, ThreadPoolExecutor
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import count
-from threading import Event, current_thread
+from threading import Event, Thread, current_thread
 from typing import Any
 
 import pytest
@@ -27,15 +29,15 @@ class Interleaving:
     def __init__(self, scenario: Scenario, first: str, second: str, point: int) -> None:
         self._scenario, self._world = scenario, scenario.world
         self._first, self._second, self._point = first, second, point
-        self._first_thread, self._pool = current_thread(), ThreadPoolExecutor(1)
+        self._first_thread, self._second_thread = current_thread(), Thread(target=self._run_second)
         self._points, self._lock_reads = count(), count(1)
         self._is_suspended, self._may_continue = Event(), Event()
-        self._second_run: Future[None] | None = None
+        self._second_error: BaseException | None = None
         self._get_object, self._has_first_read_lock = self._world.bucket.s3.get_object, False
 
     def run(self) -> bool:
         """Run both commands, and return whether the first has reached the point at which the second starts."""
-        with pytest.MonkeyPatch.context() as patch, self._pool:
+        with pytest.MonkeyPatch.context() as patch, self._keep_terminal():
             patch.setattr(self._scenario, "seconds_between_commands", 0.0)
             patch.setattr(self._world, "before_step", self._start_second_at_point)
             patch.setattr(self._world, "after_step", self._suspend_second_if_member_is_down)
@@ -44,25 +46,41 @@ class Interleaving:
                 self._scenario.try_run(self._first)
             finally:
                 self._may_continue.set()
-        if self._second_run:
-            self._second_run.result()
+                if self._second_thread.ident:
+                    self._second_thread.join()
+        if self._second_error:
+            raise self._second_error
         self._world.clock.sleep(self._scenario.seconds_between_commands)
-        return self._second_run is not None
+        return self._second_thread.ident is not None
+
+    @contextmanager
+    def _keep_terminal(self) -> Iterator[None]:
+        """Give this thread its terminal back after the block, because all threads share the standard streams."""
+        saved = self._world.terminal, sys.stdin, sys.stdout, sys.stderr
+        try:
+            yield
+        finally:
+            self._world.terminal, sys.stdin, sys.stdout, sys.stderr = saved
+
+    def _run_second(self) -> None:
+        try:
+            self._scenario.try_run(self._second)
+        except BaseException as error:  # noqa: BLE001 - The first thread raises it again.
+            self._second_error = error
+        finally:
+            self._is_suspended.set()
 
     def _start_second_at_point(self) -> None:
         if current_thread() is self._first_thread and next(self._points) == self._point:
-            operations = self._world.operations
-            self._second_run = self._pool.submit(self._scenario.try_run, self._second)
-            self._second_run.add_done_callback(lambda _: self._is_suspended.set())
-            self._is_suspended.wait()
-            self._world.operations = operations
+            with self._keep_terminal():
+                self._second_thread.start()
+                self._is_suspended.wait()
 
     def _suspend_second(self) -> None:
         if current_thread() is not self._first_thread and not self._is_suspended.is_set():
-            operations = self._world.operations
-            self._is_suspended.set()
-            self._may_continue.wait()
-            self._world.operations = operations
+            with self._keep_terminal():
+                self._is_suspended.set()
+                self._may_continue.wait()
 
     def _suspend_second_if_member_is_down(self) -> None:
         # The drain before a removal does not count, because the removal has the larger effect.

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import random
 import re
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,28 +19,20 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
 from etcd_resize.model.records import State
-from etcd_resize.model.stack_status import Allows, StackStatus
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.health.assessment import Quorum
-from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.stacks import require_allowed
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.diagnosis.summary import format_health_headline
-from etcd_resize_cli.diagnosis.verdict import judge_cluster
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair
-from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.workflow import RepairWorkflow
-from etcd_resize_cli.restart import gate, procedure
+from tests.support.account.advice import find_advice, follow_advice, run_status
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.terminal import CommandFailedError, Terminal
 from tests.support.fakes import events
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.durations import Durations, draw_durations, find_advised_wait
+from tests.support.fakes.durations import Durations, draw_durations
 from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.failed_stack import LifecycleOperations, StackLifecycle
 from tests.support.fakes.simulated_recovery import SimulatedStack
 
-MAX_ADVISED_COMMANDS = 4
 FAULTS = (
     *["hidden", "cut", "stopped"] * 3,
     *("all hidden", "crashed", "terminated", "slow", "removed", "added voter", "added learner"),
@@ -62,8 +52,8 @@ BLIND_RESTART_WARNINGS = ("without a check that the others keep the quorum", "so
 class WatchedStack(SimulatedStack):
     """A simulated stack that fails the test if an action takes its quorum away without a warning."""
 
-    operations: Any = None
-    """The operations of the command that is running, or None while the test itself breaks the cluster."""
+    terminal: Terminal | None = None
+    """The terminal of the command that is running, or None while the test itself breaks the cluster."""
     stopped_by_command: set[str] = field(default_factory=set)
     unannounced_outages: list[str] = field(default_factory=list)
     paused: set[int] = field(default_factory=set)
@@ -83,9 +73,9 @@ class WatchedStack(SimulatedStack):
             self.before_step()
         had_quorum = self.etcd.has_quorum
         yield
-        if self.operations and had_quorum and not (self.etcd.has_quorum or is_excused):
+        if self.terminal and had_quorum and not (self.etcd.has_quorum or is_excused):
             excuses = WARNINGS + (BLIND_RESTART_WARNINGS if len(self.stopped_by_command) == 1 else ())
-            if not any(text in self.operations.output.getvalue() for text in excuses):
+            if not any(text in self.terminal.output for text in excuses):
                 self.unannounced_outages.append(action)
         if is_disruptive:
             self.after_step()
@@ -149,8 +139,8 @@ class Scenario:
         world.write()
         world.take_snapshot()
         self.unsaved_write, self.revision = world.write(), world.etcd.revision
-        self.lifecycle = StackLifecycle(world)
-        self.lifecycle.install(patch)
+        self.cluster = SimulatedCluster(world)
+        self.account, self.stack = self.cluster.account, self.cluster.stack
         get_health, remove, move_leader = world.etcd.get_health, FakeGateway.remove, FakeGateway.move_leader
 
         def get_delayed_health(member: Member) -> Health:
@@ -180,38 +170,18 @@ class Scenario:
         defragment = FakeGateway.defragment
         patch.setattr(FakeGateway, "defragment", watch_defragmentation)
         patch.setattr(FakeGateway, "move_leader", watch_transfer)
-        patch.setattr(gate, "time", world.clock)
-        patch.setattr(procedure, "get_stack", lambda *_: world.operations.stack)
-        connection = SimpleNamespace(connect_to_cluster=lambda: world.stack().connect(world.state))
         patch.setattr(world.etcd, "get_health", get_delayed_health)
-        patch.setattr(world.instances, "reboot", lambda instance: self.restart_instances([instance]))
+        patch.setattr(world.instances, "reboot", self.reboot_instance)
         patch.setattr(FakeGateway, "remove", watch_removal)
-        patch.setattr(cluster_repair, "ClusterConnection", lambda *_: connection)
-        patch.setattr(cluster_repair, "poll_until", lambda condition, _: condition())
-        patch.setattr(
-            cluster_repair,
-            "delete_orphaned_instances_and_their_stacks",
-            lambda _, __, ids: [*map(world.destroy, ids)],
-        )
-        patch.setattr(procedure, "poll_until", lambda condition, _: condition())
-        patch.setattr(procedure, "_restart_instances", lambda _, ids, __: self.restart_instances(ids))
-        patch.setattr(
-            procedure.members,
-            "list_instances",
-            lambda *_, managed: world.operations.instances.list_instances(managed),
-        )
 
     def slow_down(self, durations: Durations) -> None:
         self.transcript.append(repr(durations))
         self.world.set_durations(durations)
         self.world.enforce_lambda_limit()
 
-    def restart_instances(self, instances: list[str]) -> None:
+    def reboot_instance(self, instance: str) -> None:
         for is_powered in (False, True):
-            for instance in instances:
-                if instance not in self.world.hosts:  # An update has replaced the member meanwhile.
-                    raise CommandError(f"EC2 could not start {instance}")
-                self.world.set_power(instance, is_powered=is_powered)
+            self.world.set_power(instance, is_powered=is_powered)
 
     # --- Faults ---
 
@@ -230,7 +200,8 @@ class Scenario:
 
     def fail_stack(self, status: str, *, is_protected: bool) -> None:
         self.transcript.append(f"{status}, {'with' if is_protected else 'without'} termination protection")
-        self.lifecycle.fail(status, is_protected=is_protected)
+        self.cluster.fail_operation(status)
+        self.stack.is_protected = is_protected
         if (
             status == "ROLLBACK_COMPLETE"
         ):  # CloudFormation has deleted all instances, so no data is left to lose.
@@ -311,70 +282,47 @@ class Scenario:
 
     def try_run(self, command: str) -> None:
         """Run a command, and decline its questions. A refusal is a valid outcome."""
-        with suppress(CommandError, EtcdResizeError):
+        with suppress(CommandFailedError, EtcdResizeError):
             self.run(command, confirms=False)
 
     def run(self, command: str, *, confirms: bool) -> None:
+        """Run a subcommand, a printed command line, or some work of the functions. Raise an error if it fails."""
         world = self.world
-        world.operations = LifecycleOperations(self.lifecycle, lambda _: confirms)
+        world.terminal = terminal = Terminal(lambda _: "etcd" if confirms else "no")
         world.stopped_by_command.clear()
         self.transcript.append(f"$ {command}")
         try:
             match command.split():
-                case ["status", "--wait", seconds]:
-                    world.clock.sleep(int(seconds))
                 case ["schedules"]:
                     self.run_schedules()
                 case ["defragment", "small" | "large" as size]:
-                    self.defragment("defragment", 400 * 10**6 if size == "large" else 10**6)
+                    with self.fragment_databases(400 * 10**6 if size == "large" else 10**6):
+                        self.account.run("etcd-resize defragment", terminal)
                 case ["adopt", name]:
                     ids = [member.id for member in world.etcd.members if member.name == name]
                     event = {"action": "remove-old-member", "members": ids}
                     run_maintenance_action(StackWithOldMember(world, name), event, 800)
                 case ["disconnect"]:
-                    world.operations.console.print(invoke_action(world, "disconnect"))
-                case ["aws", "cloudformation", *words]:
-                    self.lifecycle.run_aws_command(*words)
+                    terminal.output += str(invoke_action(world, "disconnect"))
+                case ["etcd-resize" | "aws", *_]:
+                    self.account.run(command, terminal)
+                case [*_, "--dry-run"]:
+                    before = repr((world.hosts, world.state, world.etcd.history))
+                    self.account.run(f"etcd-resize {command}", terminal)
+                    assert repr((world.hosts, world.state, world.etcd.history)) == before
                 case _:
-                    self.dispatch(build_parser().parse_args(shlex.split(command)), world.operations)
-        except (CommandError, EtcdResizeError) as error:
-            world.operations.console.print(f"error: {error}")
+                    self.account.run(f"etcd-resize {command}", terminal)
+            terminal.check_exit_status()
+        except EtcdResizeError as error:
+            terminal.output += f"error: {error}"
             raise
         finally:
-            self.transcript.append(world.operations.output.getvalue())
-            world.operations = None
+            self.transcript.append(terminal.output)
+            world.terminal = None
             world.clock.sleep(self.seconds_between_commands)
             assert not world.unannounced_outages, (
                 f"the quorum was lost without a warning: {world.unannounced_outages}"
             )
-
-    def dispatch(self, arguments: Any, operations: LifecycleOperations) -> None:
-        world = self.world
-        if arguments.command in {"replace", "resize", "repair"}:
-            require_allowed(
-                operations.stack, Allows.REPAIR if arguments.command == "repair" else Allows.UPDATE
-            )
-        if arguments.command == "restart":
-            procedure.restart_members(
-                operations.account, operations.stack, arguments.members, None, operations.console
-            )
-        elif arguments.command == "replace":
-            operations.update_stack(
-                LostMembers.parse(", ".join(word for word in arguments.words if "=" not in word) or "all")
-            )
-        elif arguments.command == "resize":
-            operations.console.print(world.deploy(arguments.size).reason)
-        elif arguments.command == "deploy":
-            operations.delete_failed_creation()
-        elif arguments.command == "delete":
-            operations.run_delete(*["--without-snapshot"] * arguments.without_snapshot)
-        elif arguments.dry_run:
-            before = repr((world.hosts, world.state, world.etcd.history))
-            operations.console.print(*RepairWorkflow(operations).describe_next_steps())
-            assert repr((world.hosts, world.state, world.etcd.history)) == before
-        else:
-            assert arguments.command == "repair"
-            RepairWorkflow(operations).run()
 
     def run_schedules(self) -> None:
         """Run the automatic healing for three minutes, and then the defragmentation of large databases."""
@@ -382,54 +330,55 @@ class Scenario:
         for _ in range(2):
             heal_dead_member(world.stack(), check_cluster_health(world.stack()), 600.0)
             world.clock.sleep(min(180, self.seconds_between_commands))
-        self.defragment("tidy", 400 * 10**6)
+        with self.fragment_databases(400 * 10**6):
+            run_maintenance_action(world.stack(), {"action": "tidy"}, 800)
 
-    def defragment(self, action: str, bytes_in_use: int) -> None:
-        """Run a maintenance action on databases that consist mostly of free space."""
+    @contextmanager
+    def fragment_databases(self, bytes_in_use: int) -> Iterator[None]:
+        """Let the databases consist mostly of free space while the block runs."""
         world = self.world
         world.etcd.sizes = {member.id: (900 * 10**6, bytes_in_use) for member in world.etcd.members}
         world.etcd.versions = dict.fromkeys(world.etcd.sizes, "3.6.17")
         try:
-            run_maintenance_action(world.stack(), {"action": action}, 800)
+            yield
         finally:
             world.etcd.sizes, world.etcd.versions = {}, {}
 
     def check_status(self) -> tuple[Situation, str]:
-        """Check that ``status`` claims nothing that is false, and return its situation and its next command."""
+        """Check that ``status`` claims nothing that is false, and return its situation and its output."""
         self.world.synchronize()
         had_quorum = self.world.etcd.has_quorum
-        situation = LifecycleOperations(self.lifecycle).observe_cluster()
+        terminal, verdict = run_status(self.account)
         if self.world.etcd.has_quorum and not had_quorum:  # A member has started during the observation.
             return self.check_status()
-        verdict = judge_cluster(situation)
-        findings = verdict.findings
-        headline, command = format_health_headline("etcd", verdict), choose_next_command(findings)
-        self.transcript += [headline, *(f"- {finding} [{finding.obstacle}]" for finding in findings)]
+        situation, findings = verdict.situation, verdict.findings
+        headline, command = terminal.stdout.partition("\n")[0], find_advice(terminal.stdout)
+        self.transcript += ["$ status", terminal.output]
+        assert command or not choose_next_command(findings), "the next command is not printed"
+        assert verdict.is_healthy == (terminal.exit_status == 0)
         assert situation.assessment.quorum != (Quorum.LOST if self.world.etcd.has_quorum else Quorum.PRESENT)
         assert not ("is fine" in headline and (command or not situation.is_healthy))
         assert self.world.etcd.has_quorum or not headline.startswith("etcd works")
         assert verdict.is_healthy != bool(verdict.problems)
-        command = command or find_advised_wait(findings)
         if not (command or situation.is_healthy):
             etcd = self.world.etcd
             # Removals that leave a single voter look like --force-new-cluster, so a person must choose the data.
             needs_choice = len(etcd.voters) == 1 and situation.assessment.needs_choice_of_data
-            needs_support = self.lifecycle.status == "IMPORT_ROLLBACK_FAILED"
+            needs_support = self.stack.status == "IMPORT_ROLLBACK_FAILED"
             assert needs_choice or needs_support or etcd.hidden or etcd.broken_links or self.slow_ids, (
                 "a command could have fixed this"
             )
             assert any(finding.remedy for finding in findings), "nothing says what a person must do"
-        return situation, command.removeprefix("etcd-resize ")
+        return situation, terminal.stdout
+
+    def read_status(self) -> str:
+        """Return the checked output of ``status``. A stack that replaces a deleted one has no simulated cluster."""
+        return "" if self.stack.status == "DELETE_COMPLETE" else self.check_status()[1]
 
     def follow_advice(self) -> None:
         """Run each ``Next:`` until there is none, and check that no data was discarded without a warning."""
-        for _ in range(MAX_ADVISED_COMMANDS):
-            line = self.check_status()[1]
-            if not (line and all(map(self.run_advised_command, line.split(" && ")))):
-                break
-        else:
-            assert not self.check_status()[1], "the advice does not end"
-        if self.lifecycle.status == "DELETE_COMPLETE":
+        follow_advice(self.read_status, self.run_advised_command)
+        if self.stack.status == "DELETE_COMPLETE":
             uris = self.world.bucket.snapshots
             is_data_lost = max(map(snapshot_names.extract_revision, uris)) < self.revision
         else:
@@ -441,10 +390,10 @@ class Scenario:
 
     def run_advised_command(self, command: str) -> bool:
         """Run a command, and return whether ``status`` can give further advice. A refusal fails the test."""
-        status = self.lifecycle.status
+        status = self.stack.status
         try:
-            self.run(command.removeprefix("etcd-resize "), confirms=True)
-        except CommandError as error:
+            self.run(command, confirms=True)
+        except CommandFailedError as error:
             # A restart may turn out not to help. Only a person may then decide to give up data.
             if "--give-up" in str(error) and "Restarting" in self.transcript[-1]:
                 return False
@@ -455,12 +404,13 @@ class Scenario:
             if (
                 command.endswith("delete")
                 and "how to save the data" in "".join(self.transcript)
-                and (step := re.search("etcd-resize delete --without-snapshot$", str(error)))
+                and (step := re.search("etcd-resize delete --without-snapshot$", str(error), re.MULTILINE))
             ):
                 return self.run_advised_command(step[0])
             # The function protects silent members even after a failed creation. The next delete says how to save them.
-            if (status, self.lifecycle.status) == ("ROLLBACK_FAILED", "DELETE_FAILED"):
+            if (status, self.stack.status) == ("ROLLBACK_FAILED", "DELETE_FAILED"):
                 return True
-            if "not healthy yet" not in str(error):
+            # A repair or a wait that leaves work for the next command fails without an error message.
+            if str(error) and "status --wait" not in command and "not healthy yet" not in str(error):
                 pytest.fail(f"the advised command was refused: {error}")
-        return self.lifecycle.status != "DELETE_COMPLETE"
+        return True
