@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -25,18 +24,14 @@ from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.snapshot_names import is_split_snapshot
 from etcd_resize.recovery.isolation import handle_isolation_request
 from etcd_resize_cli.deployment.risks import describe_data_risk
-from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.diagnosis.summary import format_health_headline
-from etcd_resize_cli.diagnosis.verdict import judge_cluster
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account import advice
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.terminal import CommandFailedError
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.simulated_recovery import Database, Host, SimulatedOperations, SimulatedStack
+from tests.support.fakes.simulated_recovery import Database, Host, SimulatedStack
 from tests.support.fakes.situations import parse_situation
 
 LONE_WRITE = -1.0
@@ -50,6 +45,7 @@ class DivergingStack(SimulatedStack):
         super().__init__()
         self.resize(size)
         self.write()
+        self.account = SimulatedCluster(self).account
         store_snapshot = self.bucket.verify_and_store_snapshot
 
         def store_snapshot_with_content(
@@ -126,41 +122,24 @@ class DivergingStack(SimulatedStack):
         return status.step_text
 
     def observe(self) -> Situation:
-        return SimulatedOperations(self).observe_cluster()
+        return advice.run_status(self.account)[1].situation
 
     def format_status(self) -> str:
-        verdict = judge_cluster(self.observe())
-        return "\n".join([format_health_headline("etcd", verdict), *map(str, verdict.findings)])
+        return self.account.run("etcd-resize status").stdout
 
     def get_next_command(self) -> str:
-        return choose_next_command(diagnose_problems(self.observe()))
+        return advice.find_advice(self.format_status())
 
-    def run(self, line: str) -> None:
-        """Run a line of commands that ``status`` has printed."""
+    def run(self, line: str) -> bool:
+        """Run a line of commands that ``status`` has printed. A repair may leave work for the next command."""
         for command in line.split(" && "):
-            operations = SimulatedOperations(self)
-            match shlex.split(command):
-                case ["etcd-resize", "repair"]:
-                    RepairWorkflow(operations).run()
-                case ["etcd-resize", "snapshot"]:
-                    run_maintenance_action(self.stack(), {"action": "snapshot"}, self.budget)
-                case ["etcd-resize", "restart", name]:
-                    self.set_power(self.observe().assessment.find_member(name).instance.id, is_powered=True)  # type: ignore[union-attr]
-                case ["etcd-resize", "replace", *names]:
-                    operations.update_stack(LostMembers(tuple(names)))
-                case ["etcd-resize", "restore", uri]:
-                    recovery = Recovery(operations)
-                    recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
-                case _:
-                    pytest.fail(f"status has advised {command}")
+            if error := self.account.run(command).error:
+                raise CommandFailedError(error)
+        return True
 
     def follow_advice(self) -> list[str]:
         """Run the command after ``Next:`` until there is none, and return the subcommands."""
-        subcommands: list[str] = []
-        while (command := self.get_next_command()) and len(subcommands) < 5:
-            subcommands.append(command.split()[1])
-            self.run(command)
-        return subcommands
+        return [line.split()[1] for line in advice.follow_advice(self.format_status, self.run)]
 
     def choose(self, side: str) -> None:
         """Run the command that ``status`` offers for this side."""
@@ -207,7 +186,7 @@ def test_diverged_member_is_not_stopped_if_the_gate_refuses(monkeypatch: pytest.
     world = DivergingStack()
     world.restore_by_hand(1)
     monkeypatch.setattr(Gate, "admit", Mock(side_effect=Retryable("the lock was taken over")))
-    with pytest.raises(CommandError, match="the lock was taken over"):
+    with pytest.raises(CommandFailedError, match="the lock was taken over"):
         world.run("etcd-resize repair")
     assert world.get_host(1).runs_etcd
 
@@ -219,7 +198,7 @@ def test_majority_keeps_getting_snapshots_but_a_minority_gets_none() -> None:
 
     for number, reason in ((2, "no quorum"), (3, "no majority agrees")):
         world.restore_by_hand(number)
-        with pytest.raises(Refused, match=reason):
+        with pytest.raises(CommandFailedError, match=reason):
             world.run("etcd-resize snapshot")
 
 
@@ -254,7 +233,7 @@ def test_healing_leaves_a_split_member_alone_even_after_it_has_gone_silent() -> 
 
     assert world.instances.power_actions == []
     assert not world.stacks.updates
-    with pytest.raises(CommandError, match="the agent of etcd-1 does not answer"):
+    with pytest.raises(CommandFailedError, match="the agent of etcd-1 does not answer"):
         world.run("etcd-resize repair")
     world.destroy(instance)
     assert world.get_next_command() == "etcd-resize replace etcd-1"
@@ -368,7 +347,7 @@ def test_failed_upload_keeps_the_stopped_member_protected() -> None:
     world.restore_by_hand(1)
     world.get_host(1).machine.unsendable = True
 
-    with pytest.raises(CommandError, match="cannot save the data of etcd-1"):
+    with pytest.raises(CommandFailedError, match="cannot save the data of etcd-1"):
         world.run("etcd-resize repair")
 
     assert not world.get_host(1).runs_etcd

@@ -16,7 +16,6 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from unittest.mock import patch
@@ -32,19 +31,21 @@ from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
-from etcd_resize_cli.diagnosis import findings
-from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
+from tests.support.account import advice
+from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.terminal import Terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes import epilogue
 from tests.support.fakes.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances, pass_days
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.crashes import Killed
-from tests.support.fakes.durations import Durations, draw_durations, find_advised_wait
+from tests.support.fakes.durations import Durations, draw_durations
 from tests.support.fakes.epilogue import TotalLoss
 from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
@@ -59,7 +60,6 @@ from tests.support.fakes.updates.instrumentation import watch_etcd_changes
 from tests.support.fakes.updates.schedules import run_schedule
 
 MAX_CLUSTER_SIZE = 5
-MAX_ADVISED_COMMANDS = 4
 FIREWALL_ADVICE = "let the functions reach the TCP ports"
 SEED, EXAMPLES = 1, 80
 PARAMETERS = TEMPLATE_DEFAULTS | {"HealAfterMinutes": "5", "RefreshDays": "1"}
@@ -412,9 +412,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         epilogue.check_scheduled_work_after_a_month(world, PARAMETERS)
         for instance in [*world.hosts]:
             world.destroy(instance)
-        if uri := epilogue.check_repair_after_total_loss(
-            world, PARAMETERS, lambda: SimulatedOperations(world), loss
-        ):
+        if uri := epilogue.check_repair_after_total_loss(DamagedCluster(world), PARAMETERS, loss):
             database = world.read_database()
             assert database
             assert database.writes == world.files[uri.rpartition("/")[2]].writes
@@ -428,57 +426,54 @@ class RecoveryStateMachine(RuleBasedStateMachine):
 
         Return False if the data is lost for good, because the outage has outlasted all intact snapshots.
         """
-        error, command_count = "", 0
-        while (
-            not RepairOutcome(
-                situation := SimulatedOperations(self.world).observe_cluster(), has_acted=False
-            ).is_complete
-            or situation.report.recovering
-        ):
-            problems = diagnose_problems(situation)
-            command = findings.choose_next_command(problems) or find_advised_wait(problems)
+        account, error = DamagedCluster(self.world).account, ""
+
+        def is_data_lost() -> bool:
+            return "etcd-resize snapshot --list" in error and not self.list_intact_snapshots()
+
+        def read_advice() -> str:
+            nonlocal error
+            terminal, verdict = advice.run_status(account)
+            self.transcript += ["$ status", terminal.output]
+            situation, command = verdict.situation, advice.find_advice(terminal.stdout)
+            if RepairOutcome(situation, has_acted=False).is_complete and not situation.report.recovering:
+                return ""
             needs_user = any(host.is_firewalled or host.is_disk_full for host in self.world.hosts.values())
             if needs_user and (not command or FIREWALL_ADVICE in error):
                 self.fix_disks_and_firewalls()
                 error = ""
-                continue
-            command_count += 1
-            assert command_count <= MAX_ADVISED_COMMANDS, "the advice does not end within four commands"
-            error = self.run_advised_command(command, error)
-            if "etcd-resize snapshot --list" in error and not self.list_intact_snapshots():
-                assert EXPIRED_SNAPSHOT_ADVICE in error, "the repair does not name the expired snapshots"
-                return False
-        return True
+                return read_advice()
+            if names := find_members_to_give_up(error):
+                return f"Next: etcd-resize repair --give-up {','.join(names)}"
+            if "etcd-resize snapshot --list" in error:
+                return f"Next: etcd-resize restore {self.list_intact_snapshots()[-1]}"
+            assert command, "status gives no advice"
+            return terminal.stdout
 
-    def run_advised_command(self, command: str, last_error: str) -> str:
-        if names := find_members_to_give_up(last_error):
-            return self.run_command(
-                "repair --give-up", lambda operations: self.repair(operations, names), None, names
-            )
-        if "etcd-resize snapshot --list" in last_error:
-            return self.run_command(
-                "restore", lambda operations: self.restore(operations, self.list_intact_snapshots()[-1])
-            )
-        match command.split()[1:]:
-            case ["status", "--wait", seconds]:
-                return self.run_command(command, lambda _: self.world.clock.sleep(int(seconds)))
-            case ["repair"]:
-                return self.run_command("repair", self.repair)
-            case ["restart", *names]:
-                return self.run_command(command, lambda operations: self.restart(operations, names))
-            case ["replace", *names]:
-                return self.run_command(
-                    command, lambda operations: operations.update_stack(LostMembers(tuple(names)))
-                )
-        raise AssertionError(f"status gives no advice that the test knows: {command!r}")
+        def run_command(line: str) -> bool:
+            nonlocal error
+            error = self.run_advised_command(account, line)
+            return not is_data_lost()
 
-    def restart(self, operations: SimulatedOperations, names: Collection[str]) -> None:
-        """Restart instances as ``etcd-resize restart`` does, which waits up to five minutes for their members."""
-        control = operations.instances
-        control.restart([instance for instance in control.list_instances() if instance.member in names])
-        self.world.clock.sleep(300)
-        with suppress(CommandError):
-            operations.resend_revocation_list()
+        advice.follow_advice(read_advice, run_command)
+        assert not is_data_lost() or EXPIRED_SNAPSHOT_ADVICE in error, (
+            "the repair does not name the expired snapshots"
+        )
+        return not is_data_lost()
+
+    def run_advised_command(self, account: FakeAccount, line: str) -> str:
+        """Run the whole command and confirm its questions. Return its error message, if any."""
+
+        def confirm(output: str) -> str:
+            self.accept_prompt(output.split("Type the name of the stack")[-2], find_members_to_give_up(line))
+            return "etcd"
+
+        terminal = account.run(line, Terminal(confirm))
+        self.transcript += [f"$ {line}", terminal.output]
+        if line.startswith("etcd-resize repair") and terminal.exit_status == 0:
+            self.assert_revoked_clients_stay_out()
+        self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+        return terminal.error
 
 
 def find_members_to_give_up(error: str) -> list[str]:
@@ -555,14 +550,14 @@ def test_epilogue_finds_an_earlier_fault(target: str, faulty_version: object, fa
 @pytest.mark.long
 def test_sequences_find_a_repair_that_insists_on_a_damaged_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """Remove the fix: the command does not learn which source has failed, so it chooses that source again."""
-    send_request = SimulatedOperations.send_recovery_request
+    send_request = StackOperations.send_recovery_request
 
-    def hide_failed_source(operations: SimulatedOperations, request: RecoveryRequest) -> RecoveryReply:
+    def hide_failed_source(operations: StackOperations, request: RecoveryRequest) -> RecoveryReply:
         reply = send_request(operations, request)
         reply.pop("FailedSource", None)
         return reply
 
-    monkeypatch.setattr(SimulatedOperations, "send_recovery_request", hide_failed_source)
+    monkeypatch.setattr(StackOperations, "send_recovery_request", hide_failed_source)
     with pytest.raises(AssertionError, match=r"(?s)the advice does not end.*cannot restore data"):
         run_random_sequences(5 * EXAMPLES)
 
@@ -570,9 +565,9 @@ def test_sequences_find_a_repair_that_insists_on_a_damaged_source(monkeypatch: p
 @pytest.mark.long
 def test_sequences_find_a_deleted_alarm_that_blocks_a_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
     """Remove the fix: the update that recreates the alarm also recreates the deleted member stacks."""
-    update_stack = SimulatedOperations.update_stack
+    update_stack = StackOperations.update_stack
     monkeypatch.setattr(
-        SimulatedOperations,
+        StackOperations,
         "update_stack",
         lambda operations, members, **_: update_stack(operations, members),
     )

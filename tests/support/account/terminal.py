@@ -14,7 +14,7 @@ NOTICE_PATTERN = re.compile(r"^(Skipped: |To read the page, ).*\n", re.MULTILINE
 
 
 class CommandFailedError(Exception):
-    """An error for a command whose exit status is not 0. The message is its standard error, without the notices."""
+    """An error for a command whose exit status is not 0."""
 
 
 @dataclass
@@ -29,6 +29,11 @@ class Terminal:
     """Both streams, in the order in which they were written."""
     exit_status: int | None = None
 
+    @property
+    def error(self) -> str:
+        """Return the standard error of a failed command without the notices, or an empty string after a success."""
+        return NOTICE_PATTERN.sub("", self.stderr).strip() if self.exit_status else ""
+
     @contextmanager
     def attach(self) -> Iterator[None]:
         """Replace the standard streams."""
@@ -38,7 +43,7 @@ class Terminal:
     def check_exit_status(self) -> None:
         """Raise ``CommandFailedError`` unless the command has succeeded."""
         if self.exit_status:
-            raise CommandFailedError(NOTICE_PATTERN.sub("", self.stderr).strip())
+            raise CommandFailedError(self.error)
 
 
 class _Stream(io.TextIOBase):

@@ -6,15 +6,11 @@ The figures are estimates from the disk speeds in ``docs/guides/production.md``,
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from itertools import product
 from random import Random
 
 import pytest
-
-from etcd_resize_cli.diagnosis.findings import Finding
 
 GIB = 1024**3
 STEPS = ("boot", "start", "catch_up", "stop", "snapshot", "defragment", "upload", "unpack", "hash")
@@ -79,12 +75,6 @@ def list_slow_cases(*, in_ci: tuple[str, int]) -> list[object]:
         pytest.param(*case, marks=pytest.mark.ci if case == in_ci else pytest.mark.long)
         for case in product(SUPPORTED_PROFILES, (1, 2, 3, 5, 7))
     ]
-
-
-def find_advised_wait(findings: Iterable[Finding]) -> str:
-    """Return the command with which ``status`` advises waiting for a starting member, or an empty string."""
-    match = re.search(r"etcd-resize status --wait \d+", " ".join(finding.remedy for finding in findings))
-    return match[0] if match else ""
 
 
 def draw_durations(random: Random) -> Durations | None:

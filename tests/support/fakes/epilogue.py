@@ -7,12 +7,10 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from random import Random
 from unittest.mock import patch
-
-import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize.etcd.releases import can_defragment_safely
@@ -20,9 +18,7 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.planning.recovery.plans import parse_snapshot_time, select_candidate_snapshots
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes.ageing import pass_days
 from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, parse_certificate
 from tests.support.fakes.cloudformation import get_entry_instance
@@ -188,31 +184,26 @@ def publish_image_and_wait_for_refresh(world: FakeStack, parameters: Mapping[str
 
 
 def check_repair_after_total_loss(
-    world: FakeStack,
-    parameters: Mapping[str, str],
-    create_operations: Callable[[], StackOperations],
-    loss: TotalLoss,
+    cluster: SimulatedCluster, parameters: Mapping[str, str], loss: TotalLoss
 ) -> str:
     """Repair a stack that has no instance left, and assert that the cluster starts from the newest snapshot.
 
     Return the URI of that snapshot, or an empty string if it has expired, and the repair has said so.
     """
+    world = cluster.world
     newest = max(world.bucket.snapshots, key=parse_snapshot_time, default="")
     if loss.has_failed_repair and newest:
-        with patch.object(world, "install_error", INSTALL_ERROR), pytest.raises(CommandError):
-            RepairWorkflow(create_operations()).run()
+        with patch.object(world, "install_error", INSTALL_ERROR):
+            failed = cluster.account.run("etcd-resize repair")
+        assert (failed.exit_status, bool(failed.error)) == (1, True), failed.output
     pass_days(world, loss.days, parameters)
     if newest not in world.bucket.snapshots:
         # The repair may still find an older snapshot that never expires.
         newest = ""
-    error = ""
-    try:
-        assert RepairWorkflow(create_operations()).run().is_complete, (
-            "the repair leaves the cluster unhealthy"
-        )
-    except CommandError as failure:
-        error = str(failure)
-    if error:
+    repair = cluster.account.run("etcd-resize repair")
+    if repair.exit_status:
+        error = repair.error
+        assert error, f"the repair leaves the cluster unhealthy: {repair.output}"
         assert not newest, f"the repair fails in spite of a good snapshot: {error}"
         assert EXPIRED_SNAPSHOT_ADVICE in error, f"the repair does not say that there is no snapshot: {error}"
         return ""

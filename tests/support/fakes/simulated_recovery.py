@@ -1,27 +1,21 @@
 """Run the real code of ``etcd-resize repair`` and ``restore`` against a stack that is simulated in memory.
 
 ``SimulatedStack`` adds to ``FakeStack`` what a recovery can get wrong: which writes each disk holds, which cluster a
-disk belongs to, and instances that are stopped, silent or full. ``SimulatedOperations`` replaces only the command's
-calls to AWS.
+disk belongs to, and instances that are stopped, silent or full. ``SimulatedOperations`` lets a test run a single
+stage of a recovery, without the rest of the command.
 """
 
 from __future__ import annotations
 
 import io
-import json
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 from rich.console import Console
 
-from etcd_resize.errors import EtcdResizeError, Retryable
-from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.errors import Retryable
 from etcd_resize.model.instance_status import (
     STAGING_FAILED,
     STAGING_READY,
@@ -38,9 +32,6 @@ from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
-from etcd_resize.recovery.isolation import handle_isolation_request
-from etcd_resize.recovery.procedure import handle_recovery_request
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.invocations import send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
@@ -51,10 +42,10 @@ from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.state_repair import StateDiagnosis
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes import events
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import get_entry_instance, get_entry_name, get_entry_number
-from tests.support.fakes.lambda_limit import LambdaTimeout
 from tests.support.fakes.recovery_stacks import take_fake_snapshot
 from tests.support.fakes.stack import FakeMachine, FakeStack
 
@@ -369,40 +360,6 @@ class SimulatedStack(FakeStack):
             host.has_crashed, machine.revision = False, host.database.revision
 
 
-@dataclass
-class SimulatedLambda:
-    """The command's client of Lambda."""
-
-    world: FakeStack
-    exceptions = SimpleNamespace(ResourceNotFoundException=FileNotFoundError)
-
-    def invoke(self, FunctionName: str, Payload: str) -> dict[str, Any]:  # noqa: N803 - These are boto3's names.
-        """Run a function of the stack, and return what Lambda's ``Invoke`` would."""
-        try:
-            with self.world.lambda_limit.limit_invocation():
-                reply = self._run_function(FunctionName.rpartition("-")[2], json.loads(Payload))
-        except LambdaTimeout:
-            failure = {"errorMessage": "Task timed out after 900.00 seconds", "errorType": "Sandbox.Timedout"}
-        except EtcdResizeError as error:
-            failure = {"errorMessage": str(error), "errorType": type(error).__name__}
-        else:
-            return {"Payload": io.StringIO(json.dumps(reply))}
-        return {"FunctionError": "Unhandled", "Payload": io.StringIO(json.dumps(failure))}
-
-    def _run_function(self, name: str, event: dict[str, Any]) -> Mapping[str, Any]:
-        if name == "health":
-            report = check_cluster_health(self.world.stack(), read_only=True)
-            assert report
-            return serialize_report(report)
-        if name == "upkeep":
-            return run_maintenance_action(self.world.stack(), event, self.world.budget)
-        if event == {"renew": True}:
-            return renew_certificates_of_all_stacks(self.world.create_services())
-        if "isolate" in event:
-            return handle_isolation_request(self.world.create_services(), event["isolate"], self.world.budget)
-        return handle_recovery_request(self.world.create_services(), event["recover"], self.world.budget)
-
-
 class SimulatedInstanceControl(InstanceControl):
     """EC2 and the agents of a simulated stack."""
 
@@ -459,13 +416,13 @@ class SimulatedInstanceControl(InstanceControl):
         """Do nothing, because the simulated functions need no permissions."""
 
 
-class FakeOperations(StackOperations):
+class SimulatedOperations(StackOperations):
     """The operations of one command on a fake stack. ``answer`` sees each prompt, and may decline it.
 
-    A subclass provides EC2 and CloudFormation.
+    To run a whole command, use ``SimulatedCluster``.
     """
 
-    def __init__(self, world: FakeStack, answer: Callable[[str], bool] = lambda _: True) -> None:
+    def __init__(self, world: SimulatedStack, answer: Callable[[str], bool] = lambda _: True) -> None:
         self._world, self._answer, self.output = world, answer, io.StringIO()
         parameters = {
             "AutomaticReplacement": "",
@@ -473,16 +430,12 @@ class FakeOperations(StackOperations):
             "ClusterSize": str(len(world.member_entries)),
         }
         super().__init__(
-            cast(
-                "Account",
-                SimpleNamespace(
-                    client=lambda name: world.bucket.s3 if name == "s3" else SimulatedLambda(world)
-                ),
-            ),
+            SimulatedCluster(world).account.connect(),
             Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {"SnapshotsBucket": "bucket"}),
             Console(file=self.output, soft_wrap=True, markup=False, highlight=False),
             needs_confirmation=False,
         )
+        self.instances = SimulatedInstanceControl(world)
 
     def print_and_confirm(self, lines: Iterable[str]) -> None:
         self.console.print(prompt := "\n".join(lines))
@@ -493,12 +446,6 @@ class FakeOperations(StackOperations):
         if not condition():
             self._world.clock.sleep(timeout_seconds)
         return condition()
-
-    def warn_of_outdated_role(self) -> None:
-        """Do nothing, because the simulated stack has no role."""
-
-    def check_final_snapshot_upload_allowed(self) -> None:
-        """Do nothing, because the simulated stack has no permissions boundary."""
 
     def observe_cluster(self) -> Situation:
         report = self.fetch_health_report()
@@ -529,16 +476,6 @@ class FakeOperations(StackOperations):
         if uri in bucket.surveys:
             bucket.surveys[copy] = bucket.surveys[uri]
         return copy
-
-
-class SimulatedOperations(FakeOperations):
-    """The operations of one command on a stack whose members hold writes."""
-
-    _world: SimulatedStack
-
-    def __init__(self, world: SimulatedStack, answer: Callable[[str], bool] = lambda _: True) -> None:
-        super().__init__(world, answer)
-        self.instances = SimulatedInstanceControl(world)
 
     def explain_blocked_replacement(self, lost_members: LostMembers) -> str:
         is_blocked = any(host.is_in_failed_zone for host in self._world.hosts.values())

@@ -263,7 +263,7 @@ def test_repair_retries_a_failed_renewal_without_an_alarm_but_recovers_the_quoru
             )
 
     renew = Mock(side_effect=Refused("kms:Decrypt is denied", ""))
-    monkeypatch.setattr("tests.support.fakes.simulated_recovery.renew_certificates_of_all_stacks", renew)
+    monkeypatch.setattr("tests.support.account.simulated_cluster.renew_certificates_of_all_stacks", renew)
     world = create_stack(3)
     for number in (1, 2):
         world.destroy(get_instance(world, number))

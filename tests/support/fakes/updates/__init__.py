@@ -8,5 +8,6 @@ generation.py   draws the parameters and the incidents of an update
 shrinking.py    reduces a failed sequence to what its failure needs
 instrumentation.py
                 lets the functions pause, and checks each change of etcd
+cluster.py      puts the stack behind the fake account, so that the whole command can run on it
 checks.py       checks what users rely on, and lists the exceptions that the manual states
 """

@@ -14,17 +14,14 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from etcd_resize.model.dns import get_record_key
-from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import is_ip_address, parse_host
-from etcd_resize_cli.cloud.dns_records import DomainRecords, describe_problems
-from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis.findings import Finding
-from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from etcd_resize_cli.diagnosis.situation import Situation
 from playground.faults.names import NameCheck, compare_records_with_voters
+from tests.support.account import advice
 from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
 from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.updates.cluster import DeployedCluster
 from tests.support.fakes.updates.deployment import Deployer, Revision
 from tests.support.fakes.updates.schedules import invoke_health_function
 
@@ -208,33 +205,12 @@ def _is_issued_by(certificate_pem: str, authorities_pem: str) -> bool:
 
 
 def run_status(deployer: Deployer) -> list[Finding]:
-    """Return the findings that ``etcd-resize status`` would print, in their order.
+    """Run ``etcd-resize status``, and return its findings in their order."""
+    wait_for_name_check(deployer)
+    return [*advice.run_status(DeployedCluster(deployer).account)[1].findings]
 
-    It is run twice, because it looks a name up only after Route 53 has had the time to serve it.
-    """
-    world, revision = deployer.world, deployer.revision
-    event = ReadHealthReport().build_event()
-    invoke_health_function(world, revision.parameters, event)
-    world.clock.sleep(SETTLE_SECONDS)
-    report = parse_report(invoke_health_function(world, revision.parameters, event))
-    instances = [
-        MemberInstance(
-            machine.identity.name,
-            machine.identity.address,
-            instance,
-            "stopped" if instance in world.instances.stopped else "running",
-        )
-        for instance, machine in world.machines.items()
-    ]
-    records = world.route53.zones[revision.zone_id].records.values() if revision.domain else ()
-    changes = DomainRecords(tuple(records), tuple(revision.names.values()), world.tls).plan_changes(report)
-    situation = Situation(
-        report,
-        instances,
-        deployer.status,
-        revision.parameters,
-        resource_problems=[*describe_problems(changes)],
-        dns_changes=changes,
-        recorded_version=revision.cluster_attributes["Version"],
-    )
-    return diagnose_problems(situation)
+
+def wait_for_name_check(deployer: Deployer) -> None:
+    """Show the names to the health function, which looks them up only after Route 53 has had the time to serve them."""
+    invoke_health_function(deployer.world, deployer.revision.parameters, ReadHealthReport().build_event())
+    deployer.world.clock.sleep(SETTLE_SECONDS)
