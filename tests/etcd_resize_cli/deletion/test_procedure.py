@@ -225,6 +225,7 @@ def test_failed_rollback_skips_a_resource_without_a_function_only_if_it_guards_n
         cluster.run_delete()
     assert (cluster.status == "DELETE_COMPLETE") == (guarded == "nothing")
     assert any(retained for _, retained in cluster.retained) == (guarded == "nothing")
+    assert len(cluster.deletion_modes) == (2 if guarded == "nothing" else 1)
 
 
 def test_blank_existing_endpoints_do_not_pass_for_a_joined_cluster() -> None:
