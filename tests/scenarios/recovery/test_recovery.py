@@ -17,6 +17,7 @@ from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.instances import Ec2Status
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview, RecoverySource
@@ -621,3 +622,27 @@ def test_snapshot_must_fit_the_version_that_the_members_actually_run() -> None:
     add_readable_snapshot(world, version="3.6.0")
     assert "3.5" in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
     assert not get_member_machine(world, 1).stopped
+
+
+def test_member_that_rejoins_keeps_the_record_of_its_earlier_certificates() -> None:
+    """A certificate without a record would not be revoked when its member leaves."""
+    world = TlsCluster(1)
+    (before,) = world.stack().state.members
+    add_readable_snapshot(world)
+    request_recovery(world, snapshot=SNAPSHOT_URI)
+    (after,) = world.stack().state.members
+    assert {*before.certificates} < {*after.certificates}
+
+
+def test_instance_that_is_still_shutting_down_is_recorded_for_fencing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    get_state = world.instances.get_state_and_scheduled_stop
+
+    def report_shutdown(instance: str) -> Ec2Status:
+        return replace(get_state(instance), is_shutting_down=instance in world.instances.terminated)
+
+    monkeypatch.setattr(world.instances, "get_state_and_scheduled_stop", report_shutdown)
+    assert request_recovery(world) == {"Replace": "etcd-1, etcd-2"}
+    assert {*world.stack().state.recovery.unstopped_instances} == world.instances.terminated

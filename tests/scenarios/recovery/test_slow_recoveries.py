@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.engine.startup import estimate_first_member_bytes
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
@@ -261,3 +262,11 @@ def test_members_serve_until_a_slow_staging_has_finished() -> None:
     restore(world)
     assert host.has_used_staged_data
     assert stopped_at[0] >= host.stages_until
+
+
+def test_survivor_without_any_snapshot_gets_the_time_to_load_a_full_quota() -> None:
+    world = create_slow_stack(2, PROFILES["2GiB-tight"].select_steps("start"))
+    world.bucket.snapshots.clear()
+    world.destroy(get_instance(world, 2))
+    assert request_recovery(world, leases="keep") == {"Replace": "etcd-2"}
+    assert estimate_first_member_bytes(world.stack(), world.state) == world.stack().settings.quota

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.errors import Overtaken
+from etcd_resize.errors import Overtaken, Unfinished
 from etcd_resize.gate import Gate
 from etcd_resize.model.membership import Identity
 from tests.support.fakes.crashes import take_over_stack_lock
@@ -101,3 +101,13 @@ def test_rollback_protects_a_voter_whose_protection_was_lifted_without_a_record(
     world.instances.protected.clear()
     world.roll_back_cluster(members)
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_overtaken_deletion_stops_waiting_for_a_quorum_and_saves_nothing() -> None:
+    world = FakeStack()
+    members = world.create_cluster(2)
+    world.kill(2)
+    world.clock.ticks.append(lambda: take_over_stack_lock(world))
+    with pytest.raises((Overtaken, Unfinished)):
+        world.send_cluster_event(members, action="Delete")
+    assert not world.bucket.snapshots

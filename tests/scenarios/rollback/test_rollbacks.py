@@ -366,3 +366,11 @@ def test_rollback_of_the_settings_withdraws_the_trust_in_a_new_ca() -> None:
     assert read_ca_bundle() != bundle
     world.roll_back_settings(settings)
     assert read_ca_bundle() == bundle
+
+
+def test_growth_ends_only_after_the_new_voter_has_been_stable() -> None:
+    world, promoted_at = FakeStack(settings={"StabilizationSeconds": "30"}), list[float]()
+    world.resize(1)
+    world.call_after_change("promote etcd-2", lambda: promoted_at.append(world.clock.now))
+    world.resize(2)
+    assert world.clock.now - promoted_at[0] >= 30
