@@ -300,7 +300,7 @@ Parameters:
     Default: ''
     AllowedPattern: \s*(distribution|[vV]?[0-9]{1,3}(\.[0-9]{1,3}){2}(#sha256=[0-9A-Fa-f]{64})?)?\s*
     ConstraintDescription: >-
-      must be a whole release like 3.6.17, and not 3.6 or latest. It can have its sha256, like 3.7.5#sha256=<64
+      must be a whole release like 3.6.18, and not 3.6 or latest. It can have its sha256, like 3.7.5#sha256=<64
       hexadecimal digits>. Or it is distribution
     Description: >-
       The release of etcd, like 3.6.18#sha256=CHECKSUM.

@@ -169,7 +169,7 @@ def parse_etcd_version(value: Any) -> EtcdVersion:
         str(value),
     )
     if not match:
-        raise ValueError("must be like 3.6.17, or 3.6.17#sha256=<64 hexadecimal digits>, or distribution")
+        raise ValueError("must be like 3.6.18, or 3.6.18#sha256=<64 hexadecimal digits>, or distribution")
     return EtcdVersion(match[2] or match[1], (match[3] or "").lower())
 
 

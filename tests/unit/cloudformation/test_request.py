@@ -128,8 +128,8 @@ def test_invalid_member_property_is_named_in_error(change: dict[str, str], messa
     [
         ({"ClusterName": "9lives"}, "ClusterName '9lives' must be a letter and up to 31"),
         ({"Dialect": "cloudinit"}, f"Dialect 'cloudinit' must be one of {', '.join(RENDERERS)}"),
-        ({"EtcdVersion": "v3.6"}, "EtcdVersion 'v3.6' must be like 3.6.17, or 3.6.17#sha256="),
-        ({"EtcdVersion": f"distribution#sha256={'5' * 64}"}, "must be like 3.6.17"),
+        ({"EtcdVersion": "v3.6"}, "EtcdVersion 'v3.6' must be like 3.6.18, or 3.6.18#sha256="),
+        ({"EtcdVersion": f"distribution#sha256={'5' * 64}"}, "must be like 3.6.18"),
         ({"ImageId": "debian"}, "ImageId 'debian' must be an image ID like"),
         ({"TimeoutSeconds": "900"}, "TimeoutSeconds '900' must be a whole number from 5 to 840"),
         ({"Tls": "yes"}, "Tls 'yes' must be on or off"),
