@@ -61,7 +61,13 @@ def read_snapshot_size_if_needed(stack: ManagedStack, view: ClusterView | None) 
 
 
 def estimate_first_member_bytes(stack: ManagedStack, state: State) -> int:
-    """Return the size of the data from which the first member starts a new cluster."""
+    """Return the size of the data from which the first member starts a new cluster.
+
+    If another member has already tried in vain, this assumes a full database. Instances that are all slow would
+    otherwise be stopped in turn, until none is running.
+    """
+    if state.checkpoint and state.recovery.number > state.checkpoint.recovery.number + 1:
+        return stack.settings.quota
     if not state.recovery.number:
         snapshot = stack.stored_settings.restore_snapshot
         return snapshot.size if snapshot else 0

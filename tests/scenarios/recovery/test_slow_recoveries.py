@@ -129,6 +129,22 @@ def test_user_can_stop_a_slow_first_member_to_try_another() -> None:
     assert (len(world.etcd.running_voters), count_writes(world)) == (3, 1)
 
 
+def test_first_member_is_not_stopped_if_its_data_has_outgrown_the_memory() -> None:
+    world = create_slow_stack(
+        3, PROFILES["8GiB-tight"].select_steps("stop", "upload", "hash", "unpack", "start")
+    )
+    restore(world)
+    assert (count_steps(world, "begin"), count_writes(world)) == (1, 1)
+
+
+def test_members_that_are_all_slow_on_little_data_are_not_stopped_in_turn() -> None:
+    world = create_slow_stack(3, replace(PROFILES["tiny"], start=1200))
+    with pytest.raises(CommandError, match="left running"):
+        restore(world)
+    repair(world)
+    assert (count_steps(world, "begin"), count_writes(world)) == (2, 1)
+
+
 def test_first_member_that_hangs_on_little_data_gives_way_to_another() -> None:
     world = create_slow_stack(3, replace(PROFILES["tiny"], start=math.inf))
     call_after(world, 100, lambda: world.set_durations(PROFILES["tiny"]))
