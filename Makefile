@@ -7,7 +7,8 @@
 #   DEMO=replace                show another operation than a resize: replace, upgrade or adopt
 #   PORT=4567                   the playground's port; by default it finds a free one
 #   WORKERS=4                   the number of processes that run tests in parallel
-#   OPTIONS='--network 127.90'  further options for the demo, the playground or a benchmark
+#   SHARD=2/8                   run only the second of eight parts of test-long or faults
+#   OPTIONS='--network 127.90'  further options for the demo, the playground, the long tests or a benchmark
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -25,8 +26,9 @@ OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
 LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks coverage audit proto runtime clients go $(OLDER_PATRONIS))
 MACHINES := process
 DEMO := resize
-# Empty here, so that a variable of this common name in the environment has no effect.
+# Empty here, so that variables of these common names in the environment have no effect.
 ACCOUNT =
+SHARD =
 PLAYGROUND_OPTIONS = $(PORT:%=--port %) $(OPTIONS)
 ENVIRONMENTS := .venv/stamp .tools/sam/stamp .tools/cloud/stamp .tools/aws/stamp
 
@@ -44,6 +46,12 @@ export PYTHON
 LINUX_GOALS := $(filter demo restore-demo up test test-ci test-long test-stack faults histories,$(MAKECMDGOALS))
 ifneq ($(and $(LINUX_GOALS),$(filter-out Linux,$(shell uname -s))),)
 $(error make $(LINUX_GOALS) needs Linux, for example in a virtual machine. You can still build and deploy from this computer)
+endif
+
+ifneq ($(SHARD),)
+ifneq ($(shell echo '$(SHARD)' | awk -F / '/^[1-9][0-9]*\/[0-9]+$$/ && $$1 <= $$2'),$(SHARD))
+$(error SHARD=$(SHARD) is not a shard: write SHARD=2/8 for the second of eight)
+endif
 endif
 
 # The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
@@ -139,11 +147,14 @@ test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root,
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
 
+# Without stored durations, this algorithm of pytest-split deals the tests out in turn, so each shard gets some of each kind.
+SPLIT_OPTIONS = $(if $(SHARD),--splitting-algorithm least_duration --group $(subst /, --splits ,$(SHARD)))
+
 .PHONY: test-long
-test-long: tools .tools/coverage/stamp ## run the remaining tests before a release, with more Hypothesis examples
+test-long: tools .tools/coverage/stamp ## run the remaining tests before a release, with more Hypothesis examples; takes SHARD=
 	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
-	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
+	$(TEST) -m "long or hypothesis" --hypothesis-profile=many $(SPLIT_OPTIONS) $(OPTIONS)
 
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
@@ -177,8 +188,9 @@ histories: tools etcd-versions ## run random histories of updates and faults for
 	@$(PY) -m playground.faults.histories $(PLAYGROUND_OPTIONS)
 
 .PHONY: faults
-faults: tools ## inject every listed fault during resizes, and check the guarantees
-	@$(PY) -m playground.faults
+faults: tools ## inject every listed fault during resizes, and check the guarantees; takes SHARD=
+	@-$(MAKE) etcd-versions
+	@$(PY) -m playground.faults $(if $(SHARD),--shard $(SHARD) --result build/faults/shard-$(subst /,-of-,$(SHARD)).json) $(PLAYGROUND_OPTIONS)
 
 .PHONY: aws-trial
 aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally

@@ -8,6 +8,7 @@
     names.py             checks that clients can find the cluster by its DNS names
     checks.py            applies those checks, and gives the cluster time to settle
     runner.py            runs the faults, two at a time
+    shards.py            divides the faults among separate runs
     report.py            prints the results and writes result.json
     histories/           combines the same faults and checks with random sequences of updates
     denials/             generates faults that deny each call of the functions once

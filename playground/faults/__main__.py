@@ -16,6 +16,7 @@ from playground.faults.fault_playground import FaultPlayground
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows import denials
 from playground.faults.runner import FaultRunner
+from playground.faults.shards import Shard, parse_shard
 from playground.host import tools
 
 DEFAULT_OPTIONS = commands.CommonOptions(
@@ -38,6 +39,9 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
         metavar="NAME",
         help="run only the faults with these names, name prefixes or groups",
     )
+    parser.add_argument(
+        "--shard", type=parse_shard, default=Shard(), metavar="K/N", help="run only the Kth of N parts"
+    )
     parser.add_argument("--list", action="store_true", help="list the faults without running them")
     parser.add_argument(
         "--side-by-side", type=int, default=2, metavar="N", help="the number of faults to run in parallel"
@@ -48,11 +52,9 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
 
 def run_selected_faults(options: argparse.Namespace, console: Console) -> int:
     """Run the selected faults in a new playground, and return the exit status."""
-    faults = registry.select_faults(options.only)
+    faults = options.shard.select_faults(registry.select_faults(options.only))
     if not faults:
-        console.print(
-            f"No fault matches {', '.join(options.only)}. Use --list to see all faults.", style="red"
-        )
+        console.print("No fault is selected. Use --list to see all faults.", style="red")
         return 1
     started_at = time.monotonic()
     etcd = options.etcd or tools.find_etcd()
@@ -106,7 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parsed_options = parse_arguments(arguments)
     if parsed_options.list:
         console = Console()
-        for fault in registry.select_faults(parsed_options.only):
+        for fault in parsed_options.shard.select_faults(registry.select_faults(parsed_options.only)):
             console.print(
                 f"{fault.group:<9} {fault.name}\n{'':10}{fault.cause}: {fault.after}",
                 markup=False,

@@ -11,8 +11,6 @@ from pathlib import Path
 from playground.client.local import Playground
 from playground.machines import network
 
-STACK_TIMEOUT_SECONDS = 12
-"""The TimeoutSeconds of every stack in a fault run. If a new instance is not ready by then, the stack rolls back."""
 SITECUSTOMIZE_DIRECTORY = Path(__file__).with_name("inside")
 CLOCK_SCRIPT_PATH = Path(__file__).with_name("clock.py")
 

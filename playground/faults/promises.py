@@ -17,6 +17,7 @@ from typing import Any
 from playground.faults import registry
 from playground.faults.fault import Fault
 from playground.host import tools
+from scripts.release import read_version
 
 PAGE_PATH = tools.ROOT / "docs/contributing/promises.md"
 BEGIN_MARKER, END_MARKER = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"
@@ -200,8 +201,9 @@ def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
     """
     text = [BEGIN_MARKER, ""]
     text += [
-        f"- With etcd {run['version']}, {len(run['faults'])} tests ran in {run['seconds']:.0f} seconds:"
-        f" {run['held']} passed, {run['not_held']} failed, and {run['skipped']} were skipped."
+        f"- With release {run['release']} and etcd {run['version']}, {len(run['faults'])} tests ran"
+        f" in {run['seconds']:.0f} seconds: {run['held']} passed, {run['not_held']} failed,"
+        f" and {run['skipped']} were skipped."
         f"{_describe_flaky_faults(run)}\n"
         f"  etcd acknowledged {run['acked']:,} writes, of which {run['lost']} were lost."
         f" Another {run['failed']} writes returned an error."
@@ -237,6 +239,7 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
         rows = {row["name"]: row for row in (*before["faults"], *run["faults"])}
         held = [row["held"] for row in rows.values()]
         by_version[run["version"]] = {
+            "release": run["release"],
             "version": run["version"],
             "seconds": before["seconds"] + run["seconds"],
             "once_failed": before["once_failed"]
@@ -294,7 +297,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
     files = parser.parse_args(arguments).results
-    results = merge_results_by_version([json.loads(file.read_text(encoding="utf-8")) for file in files])
+    runs = [json.loads(file.read_text(encoding="utf-8")) for file in files]
+    if outdated := [
+        str(file) for file, run in zip(files, runs, strict=True) if run.get("release") != read_version()
+    ]:
+        print(
+            f"These results are not those of release {read_version()}: {', '.join(outdated)}", file=sys.stderr
+        )
+        return 1
+    results = merge_results_by_version(runs)
     if not all(_covers_all_faults(run["faults"]) for run in results):
         print("The results do not cover all faults: run make faults.", file=sys.stderr)
         return 1

@@ -11,6 +11,8 @@ from typing import Any
 from rich.table import Table
 from rich.text import Text
 
+from scripts.release import read_version
+
 
 @dataclass(frozen=True)
 class FaultResult:
@@ -50,6 +52,7 @@ def serialize_results(rows: Sequence[FaultResult], *, version: str, seconds: flo
     """Return the content of `result.json`, which consists of the totals and the result of each fault scenario."""
     executed = [row for row in rows if row.held is not None]
     return {
+        "release": read_version(),
         "version": version,
         "seconds": round(seconds, 1),
         "held": sum(row.held is True for row in rows),

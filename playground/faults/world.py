@@ -17,13 +17,12 @@ from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
-from playground.faults.fault_playground import STACK_TIMEOUT_SECONDS
 from playground.faults.mailbox import ResponseMailbox
 from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load import client_bundle
 from playground.load.observer import Observation
-from playground.load.world import SHORT_TIMEOUT_PARAMETERS, Record, World
+from playground.load.world import Record, World
 from playground.load.write_stream import WriteStream
 from playground.machines import machines, network
 from playground.machines.machines import Machine
@@ -62,11 +61,6 @@ class FaultWorld(World):
         self._own_zone_id = ""
         self.control_directory.mkdir(parents=True, exist_ok=True)
         self.reset_control_files()
-
-    @property
-    def timeout_parameters(self) -> Mapping[str, str]:
-        """Return the stack parameters that limit how long a resize may wait, with the timeout for fault runs."""
-        return SHORT_TIMEOUT_PARAMETERS | {"TimeoutSeconds": str(STACK_TIMEOUT_SECONDS)}
 
     # ---- User actions ----
 

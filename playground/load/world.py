@@ -29,13 +29,13 @@ from playground.machines.machines import Machine
 
 Record = dict[str, Any]
 
-SHORT_TIMEOUT_PARAMETERS = {"StabilizationSeconds": "0", "TimeoutSeconds": "20"}
-"""Stack parameters that skip the stabilization period, and let a failing resize time out sooner than the default
-ten minutes."""
+TEST_PARAMETERS = {"StabilizationSeconds": "0", "TimeoutSeconds": "180"}
+"""Stack parameters that skip the stabilization period, and leave instances enough time to boot on a busy computer."""
+SHORT_TIMEOUT_SECONDS = 12
+SHORT_TIMEOUT_PARAMETERS = {"TimeoutSeconds": str(SHORT_TIMEOUT_SECONDS)}
+"""The stack parameters for an update that is expected to time out. Its rollback restores the previous timeout."""
 PRODUCTION_PARAMETERS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
 """The default values of the stack parameters that tests normally override."""
-CONTAINER_TIMEOUT_PARAMETERS = {"TimeoutSeconds": "120"}
-"""A longer timeout for container machines, which boot a whole Debian system."""
 
 BACKGROUND_WRITER_TIMING = WriterTiming(pause=0.02)
 """At most 50 writes a second. The writer's default rate takes a large part of a processor from the playground."""
@@ -61,11 +61,7 @@ class World:
     @property
     def timeout_parameters(self) -> Mapping[str, str]:
         """Return the stack parameters that limit how long a resize may wait."""
-        return (
-            SHORT_TIMEOUT_PARAMETERS | CONTAINER_TIMEOUT_PARAMETERS
-            if self.playground.kind == "container"
-            else SHORT_TIMEOUT_PARAMETERS
-        )
+        return TEST_PARAMETERS
 
     # ---- User actions ----
 
@@ -140,7 +136,8 @@ class World:
         """Turn off termination protection for the stack's instances, and try to delete the stack if it exists.
 
         A failed deletion does not raise an error. If half of the machines are down, the instances are terminated first,
-        because the deletion would wait for a quorum, and then keep them.
+        because the deletion would wait for a quorum, and then keep them. Once the stack is gone, its retained buckets
+        are deleted, too, because the playground holds their objects in memory.
         """
         if self.exists:
             instances = [machine.instance for machine in self.machines]
@@ -150,6 +147,9 @@ class World:
             ):
                 self.playground.client("ec2").terminate_instances(InstanceIds=instances)
             self.try_delete()
+        if not self.exists:
+            for bucket in self.list_buckets():
+                self.playground.delete_bucket(bucket)
 
     def wait_for_stack_operation(self) -> str:
         """Wait until no operation is in progress on the stack, and return the stack's status."""
@@ -193,6 +193,11 @@ class World:
             if stack_pattern.fullmatch(record.get("stack", ""))
             or record.get("name", "").startswith(f"{self.stack}-")
         ]
+
+    def list_buckets(self) -> list[str]:
+        """Return the buckets of this stack, and those that earlier stacks of its name have left."""
+        names = (bucket["Name"] for bucket in self.playground.client("s3").list_buckets()["Buckets"])
+        return [name for name in names if name.rpartition("-")[0] == f"{self.stack.lower()}-snapshots"]
 
     def skip_past_journal_records(self) -> None:
         """Make the property ``journal_records`` ignore all records that the playground has logged so far."""

@@ -24,8 +24,6 @@ from playground.load.world import Record
 SIZE_BY_PHASE = {Phase.CREATION: 1, Phase.GROWTH: 2, Phase.SHRINK: 1}
 SUCCESS_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "DELETE_COMPLETE"}
 MIN_WRITE_COUNT = 20
-TIMEOUT_SECONDS = 60
-"""The stack's TimeoutSeconds. It is longer than for other faults, so that a busy computer causes no second failure."""
 
 _account_lock = threading.Lock()
 _subnet_numbers = count(110)
@@ -118,7 +116,6 @@ class Lifecycle:
         parameters = {
             **playground.get_required_parameters(),
             **world.timeout_parameters,
-            "TimeoutSeconds": TIMEOUT_SECONDS,
             "ClusterName": world.stack,
             "ClusterSize": SIZE_BY_PHASE[Phase.CREATION],
             "VpcId": vpc,

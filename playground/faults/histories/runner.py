@@ -22,7 +22,7 @@ from playground.load.write_stream import WriteStream
 from playground.load.writer import WriterTiming
 
 TIMEOUT_SECONDS = 40
-"""The TimeoutSeconds of the stacks. It is longer than in the table, because an upgrade launches up to five machines."""
+"""The TimeoutSeconds of the stacks. Any update may meet a timeout, but an upgrade must boot up to five machines."""
 MIN_REDUNDANT_SIZE = 3
 """A smaller cluster loses its quorum with any machine."""
 DESCRIPTION_DELAY_SECONDS = 10

@@ -17,6 +17,7 @@ from playground.faults.rows.member_failures import get_isolation_skip_reason
 from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
 from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS
 from playground.machines.machines import Machine
 
 HEAL_AFTER_MINUTES = 5
@@ -170,6 +171,7 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
     An operator's update must then be able to replace the member.
     """
     with _enable_healing(world):
+        world.resize(3, **SHORT_TIMEOUT_PARAMETERS)
         world.write_control_file("never-boot")
         _terminate_member_instance(world, 3)
         _run_health_checks_until_stack_updates(world)
@@ -180,7 +182,7 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
             world.expect("until an update succeeds" in response, f"the function did not wait: {response}")
         world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.remove_control_files("never-boot")
-        world.deploy(3, **world.build_replacement_parameters(3))
+        world.deploy(3, **world.timeout_parameters, **world.build_replacement_parameters(3))
         world.expect_stack_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(3)
 

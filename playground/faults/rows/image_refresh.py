@@ -15,6 +15,7 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
 from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS
 
 OLD_IMAGE, NEWER_IMAGE, NEWEST_IMAGE = (
     "ami-0fedcba9876543210",
@@ -102,6 +103,7 @@ def check_unbootable_image_rolls_back_without_retry(world: FaultWorld, _: Respon
     The stack must not try again until an operator's update has succeeded and another AMI has been published.
     """
     with _deploy_old_image_and_enable_refresh(world):
+        world.resize(3, **SHORT_TIMEOUT_PARAMETERS)
         world.write_control_file("never-boot")
         _write_image_id_to_ssm(world, NEWER_IMAGE)
         wait_until(
@@ -119,7 +121,7 @@ def check_unbootable_image_rolls_back_without_retry(world: FaultWorld, _: Respon
             f"the function did not wait: {_invoke_health_check_for_refresh_status(world)}",
         )
         world.remove_control_files("never-boot")
-        world.deploy(3, SnapshotRetentionDays="15", RefreshHour=choose_current_hour_as_refresh_window())
+        world.deploy(3, **world.timeout_parameters, RefreshHour=choose_current_hour_as_refresh_window())
         world.expect_stack_status(UPDATE_COMPLETE)
         for _poll in range(3):
             response = _invoke_health_check_for_refresh_status(world)

@@ -12,20 +12,22 @@ from typing import Any
 from etcd_resize.model.membership import build_client_url
 from playground.faults import clock
 from playground.faults.fault import Fault
-from playground.faults.fault_playground import STACK_TIMEOUT_SECONDS
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
 from playground.faults.world import FaultWorld
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS, SHORT_TIMEOUT_SECONDS
 
 SLOW_BOOT_SECONDS = 8
 """The boot time of an instance that is slow, but still ready before the timeout."""
+LATE_BOOT_SECONDS = 60
+"""The boot time of an instance that misses the short timeout, even if the wait for it begins late."""
 SECONDS_PER_HOUR = 3600
 CLOCK_TOLERANCE_SECONDS = 60
 """How far the measured clock offset may differ from the requested one."""
 
 
 def build_broken_instance_scenario(
-    control_file: str, rule: str, expected_status: str, error_message: str = ""
+    control_file: str, rule: str, expected_status: str, error_message: str = "", **parameters: str
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
     """Return a test scenario that grows the cluster to two members while the new instance is broken or slow.
 
@@ -35,7 +37,7 @@ def build_broken_instance_scenario(
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         world.write_control_file(control_file, rule.format(name=f"{world.stack}-2"))
-        world.deploy(2)
+        world.deploy(2, **parameters)
         world.expect_stack_status(expected_status)
         if error_message:
             world.expect_error_message(error_message.format(name=f"{world.stack}-2"))
@@ -99,7 +101,11 @@ FAULTS = (
         "rolled back with an error message, etcd is not touched",
         2,
         build_broken_instance_scenario(
-            "never-boot", "", UPDATE_ROLLBACK_COMPLETE, "{name} does not answer yet"
+            "never-boot",
+            "",
+            UPDATE_ROLLBACK_COMPLETE,
+            "{name} does not answer yet",
+            **SHORT_TIMEOUT_PARAMETERS,
         ),
     ),
     _build_broken_instance_fault(
@@ -116,21 +122,22 @@ FAULTS = (
     ),
     _build_broken_instance_fault(
         "the instance is late",
-        f"etcd is installed after {SLOW_BOOT_SECONDS} s of {STACK_TIMEOUT_SECONDS}",
+        f"etcd is installed after {SLOW_BOOT_SECONDS} s",
         "the update completes",
         1,
         build_broken_instance_scenario("boot-seconds", str(SLOW_BOOT_SECONDS), UPDATE_COMPLETE),
     ),
     _build_broken_instance_fault(
         "the instance is too late",
-        f"etcd is installed after {STACK_TIMEOUT_SECONDS + 6} s of {STACK_TIMEOUT_SECONDS}",
+        f"etcd is installed after {LATE_BOOT_SECONDS} s of {SHORT_TIMEOUT_SECONDS}",
         "rolled back with an error message, etcd is not touched",
         2,
         build_broken_instance_scenario(
             "boot-seconds",
-            str(STACK_TIMEOUT_SECONDS + 6),
+            str(LATE_BOOT_SECONDS),
             UPDATE_ROLLBACK_COMPLETE,
             "{name} is still installing etcd",
+            **SHORT_TIMEOUT_PARAMETERS,
         ),
     ),
     _build_broken_instance_fault(

@@ -23,11 +23,14 @@ from playground.faults.rows.resizes import (
     read_member_ids,
 )
 from playground.faults.world import FaultWorld
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS
 from playground.machines import machines
 from playground.machines.machines import Machine
 
 DOWNTIME_SECONDS = 3.0
 """How long a machine stays broken if it recovers in time."""
+POINTS_BEFORE_JOIN = ("before-order", "before-add")
+"""The points at which the function waits for a dead new instance until TimeoutSeconds have passed."""
 
 VictimSelector = Callable[[FaultWorld, Machine], Machine]
 """A function that selects the machine to break. It receives the leaving member's machine, or the first if none
@@ -73,8 +76,11 @@ def build_machine_failure_scenario(
         leaving_number = resize.replaced or (resize.initial_size if resize.size < resize.initial_size else 0)
         world.make_leader(leader_number or leaving_number or 1)
         leaving_machine = world.get_machine(leaving_number or 1)
+        parameters = resize.build_replacement_parameters(world)
+        if expected_status == UPDATE_ROLLBACK_COMPLETE and point in POINTS_BEFORE_JOIN:
+            parameters |= SHORT_TIMEOUT_PARAMETERS
         with contextlib.ExitStack() as cleanup:
-            with world.pause_resize_at(point, resize.size, **resize.build_replacement_parameters(world)):
+            with world.pause_resize_at(point, resize.size, **parameters):
                 machine = select_victim(world, leaving_machine)
                 repair = world.break_machine(machine, failure)
                 if recovers:
@@ -103,7 +109,7 @@ def build_resize_with_dead_members_scenario(
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         world.make_leader(1 if 1 not in dead else max(set(range(1, world.size + 1)) - set(dead)))
         world.kill(*dead)
-        world.deploy(size)
+        world.deploy(size, **({} if expected_status == UPDATE_COMPLETE else SHORT_TIMEOUT_PARAMETERS))
         world.expect_stack_status(expected_status)
         if error_message:
             world.expect_error_message(error_message)

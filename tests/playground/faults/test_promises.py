@@ -17,6 +17,7 @@ from playground.faults.promises import (
     select_fault_names_for_promise,
 )
 from playground.faults.registry import FAULTS
+from scripts.release import read_version
 
 
 def test_every_fault_tests_one_promise_and_every_promise_is_tested() -> None:
@@ -33,9 +34,14 @@ def test_table_totals_are_the_sums_of_the_rows() -> None:
         {**row, "name": "S3 is slow", "held": False},
     ]
     run = {"version": "3.5.16", "seconds": 9.0, "held": 1, "not_held": 1, "skipped": 0, "faults": rows}
-    table = "\n".join(render_results_section([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
+    table = "\n".join(
+        render_results_section([{**run, "release": "0.9.0", "acked": 3000, "lost": 0, "failed": 2}])
+    )
     assert "1/2; writes failed: 2 |" in table
-    assert "With etcd 3.5.16, 2 tests ran in 9 seconds: 1 passed, 1 failed, and 0 were skipped." in table
+    assert (
+        "With release 0.9.0 and etcd 3.5.16, 2 tests ran in 9 seconds: 1 passed, 1 failed, and 0 were skipped."
+        in table
+    )
     assert (
         "etcd acknowledged 3,000 writes, of which 0 were lost. Another 2 writes returned an error." in table
     )
@@ -61,10 +67,9 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     monkeypatch.setattr(promises, "PAGE_PATH", page)
     row = {"seconds": 2.0, "acked": 1, "lost": 0, "failed": 0, "held": True}
     rows = [{**row, "name": fault.name} for fault in FAULTS]
-    first.write_text(
-        json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [{**rows[0], "held": False}, *rows[1:5]]})
-    )
-    second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [rows[0], *rows[5:]]}))
+    run = {"release": read_version(), "version": "3.5.99", "seconds": 9.0}
+    first.write_text(json.dumps({**run, "faults": [{**rows[0], "held": False}, *rows[1:5]]}))
+    second.write_text(json.dumps({**run, "faults": [rows[0], *rows[5:]]}))
     assert promises.main([str(first), str(second)]) == 0
     assert (
         f"etcd 3.5.99, {len(rows)} tests ran in 18 seconds: {len(rows)} passed, 0 failed" in page.read_text()
@@ -72,6 +77,9 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     assert f"Known to be flaky: `{rows[0]['name']}`." in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
+    second.write_text(json.dumps({**run, "release": "0.9.0", "faults": rows}))
+    assert promises.main([str(first), str(second)]) == 1
+    assert f"not those of release {read_version()}: {second}" in capsys.readouterr().err
     rows[-1]["generated"] = ["denied a call that has no result"]
-    second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": rows}))
+    second.write_text(json.dumps({**run, "faults": rows}))
     assert promises.main([str(second)]) == 1

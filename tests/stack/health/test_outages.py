@@ -214,7 +214,7 @@ def publish_unbootable_image(night: OnCallSession) -> None:
         night.cleanup.enter_context(night.world.inject_fault(control_file, text))
     with night.world.inject_fault("never-boot"):
         night.world.update_stack_with_new_service_role(
-            RefreshDays="1", RefreshHour=choose_current_hour_as_refresh_window()
+            RefreshDays="1", RefreshHour=choose_current_hour_as_refresh_window(), TimeoutSeconds="40"
         )
         wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it")
         night.world.wait_for_stack_operation()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from playground.load.world import World
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS, World
 from tests.support.fakes.cloudformation import FakeCloudFormation
 from tests.support.fakes.stack import FakeStack
 from tests.support.processes.etcd import require_etcd
@@ -135,7 +135,7 @@ def test_failed_installation_rolls_back_without_changing_the_cluster(world: Stac
 def test_no_member_is_removed_while_a_remaining_member_is_down(world: StackUnderTest) -> None:
     assert world.deploy(3).ok
     world.kill(2)
-    refused = world.deploy(2)
+    refused = world.deploy(2, **SHORT_TIMEOUT_PARAMETERS)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "-2 (" in refused.reason
     assert "is not healthy" in refused.reason

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
-from playground.load.world import World
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS, World
 from playground.machines.process_machine import KERNEL_PANIC_MESSAGE
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.etcd import UnmanagedCluster, require_etcd
@@ -42,7 +42,7 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
     assert world.fingerprint_machines() == before
 
     with world.inject_fault("never-boot"), world.write_in_background_and_verify():
-        silent = world.deploy(2)
+        silent = world.deploy(2, **SHORT_TIMEOUT_PARAMETERS)
     assert silent.status == "UPDATE_ROLLBACK_COMPLETE"
     assert silent.reason.startswith("seventh-2 does not answer yet")
     assert (
@@ -69,7 +69,7 @@ def test_shrink_with_a_lost_response_rolls_back_with_all_members_and_data(
     playground.kill(world.machines[1])
     event_count = len(world.event_summaries)
     with world.write_in_background_and_verify():
-        refused = world.deploy(2)
+        refused = world.deploy(2, **SHORT_TIMEOUT_PARAMETERS)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "lost-answer-2" in refused.reason
     assert not [

@@ -27,7 +27,7 @@ class ProcessStack(FakeCloudFormation):
 
     def __init__(self, etcd: Path, folder: Path, addresses: Iterable[str], **settings: str) -> None:
         """Create the stack. Each instance takes the next of the ``addresses``, which no other test may use."""
-        super().__init__({"StabilizationSeconds": "0", "TimeoutSeconds": "20"} | settings, budget=60.0)
+        super().__init__({"StabilizationSeconds": "0", "TimeoutSeconds": "60"} | settings, budget=60.0)
         self.etcd, self.folder = etcd, folder
         self.trusted = folder / "none"
         """The path of the certificate of an AWS from which instances can download. By default, no such file exists."""
