@@ -301,6 +301,7 @@ def _build_instance_getatt_values(instance: Record) -> Record:
     return {
         "InstanceId": instance["InstanceId"],
         "PrivateIp": instance["PrivateIpAddress"],
+        "PublicIp": instance["PublicIpAddress"],
         "PrivateDnsName": instance["PrivateDnsName"],
         "AvailabilityZone": instance["Placement"]["AvailabilityZone"],
         "VpcId": instance["VpcId"],

@@ -71,7 +71,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     (resize_diff,) = read_code_samples("README.md", "diff")
     ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
     ((delete_command, delete_role_command),) = read_command_blocks("README.md")["Delete the cluster"]
-    (connect_commands,) = read_command_blocks("README.md")["Check the cluster"]
+    (connect_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
     (preview_commands,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
     world, origin = World(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
@@ -108,7 +108,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "the build of an example does not replace the cluster"
     )
-    desk.run_and_keep_environment(connect_commands)
+    desk.run_and_keep_environment([*connect_commands, "etcdctl put hello world"])
     assert_bundle_is_private(desk.config_folder)
     assert "pem" not in desk.run_commands(["git status --short"]), "nobody may commit a client's private key"
     assert desk.run_commands(["etcdctl get hello --print-value-only"]) == "world\n"

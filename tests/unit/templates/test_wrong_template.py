@@ -53,6 +53,12 @@ def test_no_template_deletes_the_cluster_of_another_one(old: str, new: str) -> N
     assert changed or same_cluster, "CloudFormation refuses only to change the type of a resource"
 
 
+@pytest.mark.parametrize("old", ["template", *EARLIER_RELEASES])
+def test_trial_host_cannot_replace_a_cluster(old: str) -> None:
+    host = collect_resource_types(load_template(ROOT / "examples/clients/trial-host.yaml"))
+    assert any(host[name] != STACKS[old][name] for name in host.keys() & STACKS[old].keys())
+
+
 @pytest.mark.parametrize(
     "template", [ROOT / "template.yaml", *(ROOT / "examples").glob("*.yaml")], ids=lambda path: path.stem
 )
