@@ -34,3 +34,27 @@ jobs:
         env:
           TARGET: ${{ matrix.target }}
           PYTHON: ${{ steps.python.outputs.python-path }}
+
+  shards:
+    name: make ${{ matrix.target }} SHARD=${{ matrix.shard }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120 # A shard takes less than an hour after it has installed the tools and built etcd.
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-long, faults]
+        shard: [1/8, 2/8, 3/8, 4/8, 5/8, 6/8, 7/8, 8/8]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo .ci/install-packages --long
+      - name: Run the shard
+        # Container machines and some faults need root. Naming etcd-versions fails the job if a version is unavailable.
+        run: sudo env "PATH=$PATH" make etcd-versions "$TARGET" "SHARD=$SHARD"
+        env:
+          TARGET: ${{ matrix.target }}
+          SHARD: ${{ matrix.shard }}
