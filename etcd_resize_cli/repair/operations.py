@@ -1,7 +1,6 @@
 """Make the calls to AWS and to the terminal that ``repair`` and ``restore`` need.
 
-``workflow`` and ``recovery`` decide which call comes next, and do all their I/O through ``StackOperations``. A test can
-therefore run both against a simulated stack.
+``workflow`` and ``recovery`` decide which call comes next, and do all their I/O through ``StackOperations``.
 """
 
 from __future__ import annotations

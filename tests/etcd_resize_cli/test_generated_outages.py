@@ -28,10 +28,11 @@ from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.safety import Verdict
 from etcd_resize_cli.repair.revival import try_regain_quorum
+from tests.support.account.terminal import Terminal
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.interleaving import Interleaving
 from tests.support.fakes.outage_scenario import FAILED_STATUSES, Scenario
-from tests.support.fakes.simulated_recovery import SimulatedOperations
+from tests.support.fakes.recovery_steps import open_operations
 
 Fault = tuple[Any, ...]
 """The arguments of ``Scenario.inject_fault``."""
@@ -48,7 +49,7 @@ COMMANDS = (
     *UPDATES,
     *(f"{verb} etcd-{number}" for verb in ("restart", "adopt") for number in NUMBERS),
     *("restart etcd-1 etcd-2 etcd-3", "repair", "repair --dry-run", "schedules", "disconnect"),
-    *("defragment small", "defragment large"),
+    *("defragment small", "defragment large", "client revoke orders --disconnect"),
 )
 OUTAGES = [*product((*combinations(FAULTS, 1), *combinations(FAULTS, 2)), COMMANDS)]
 # CloudFormation itself refuses a second update.
@@ -71,7 +72,7 @@ def select_shard(cases: Sequence[CaseT], shard: int, total: int) -> list[CaseT]:
 @contextmanager
 def create_scenario(seed: int = 0, size: int = 0, commands: Sequence[str] = ()) -> Iterator[Scenario]:
     with pytest.MonkeyPatch.context() as patch:
-        scenario = Scenario(seed, patch, size, tls="disconnect" in commands)
+        scenario = Scenario(seed, patch, size, tls=any("disconnect" in command for command in commands))
         try:
             with scenario.account.replace_edges():
                 yield scenario
@@ -189,8 +190,9 @@ def test_stale_lock_does_not_block_the_restarts_of_a_repair_without_sight() -> N
         world = scenario.world
         world.bucket.write_restart_lock(STATE_PREFIX, RestartLock(world.clock.now + 86400))
         scenario.inject_fault("all hidden")
-        assert not try_regain_quorum(operations := SimulatedOperations(world))
-        assert operations.output.getvalue().count("Restarting") == 3
+        with open_operations(world, terminal := Terminal()) as operations:
+            assert not try_regain_quorum(operations)
+        assert terminal.output.count("Restarting") == 3
 
 
 def skip_links_before_removals(patch: pytest.MonkeyPatch) -> None:

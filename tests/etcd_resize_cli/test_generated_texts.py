@@ -13,7 +13,6 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -26,7 +25,7 @@ from etcd_resize.model.text import escape_text, format_command
 from etcd_resize.planning import users
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.patroni import find_pause_warnings
-from etcd_resize_cli.__main__ import build_parser, main
+from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.access import bundles, etcd_users
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import actions, prefixes
@@ -35,6 +34,8 @@ from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.samconfig import files, values
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
+from tests.support.account.clusters import add_maintenance_function
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.described_stack import STACK
 
 FRAGMENTS = [
@@ -58,9 +59,8 @@ def run_as_subcommand(action: Callable[[], object], *command_line: str, is_termi
     output = io.StringIO()
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(output), redirect_stderr(output):
         patch.setattr(load_subcommand(command_line[0]), "run", lambda *_: action())
-        patch.setattr("etcd_resize_cli.cloud.account.Account", lambda *_: SimpleNamespace(region="eu-west-1"))
         patch.setenv("TTY_COMPATIBLE", str(int(is_terminal)))
-        main([*OPTIONS, *command_line])
+        FakeAccount().run_command(*OPTIONS, *command_line)
     return output.getvalue()
 
 
@@ -179,9 +179,8 @@ def test_key_is_shown_escaped_and_otherwise_unchanged(key: str) -> None:
     table = prefixes.format_prefix_table([(key, 1, 1, 1, 1)], ["today"])
 
     def list_users() -> None:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(etcd_users, "send_request", lambda *_, **__: response)
-            etcd_users.print_users(None, STACK)  # type: ignore[arg-type]
+        add_maintenance_function(account := FakeAccount(), response)
+        etcd_users.print_users(account.connect(), STACK)
 
     for output, count in (
         (run_as_subcommand(lambda: sys.stdout.write("\n".join(table)), "status", "--by-prefix"), 1),

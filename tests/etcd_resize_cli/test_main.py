@@ -12,7 +12,6 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from botocore.exceptions import (
@@ -39,6 +38,7 @@ from etcd_resize_cli.subcommands.catalog import (
     SUBCOMMANDS,
 )
 from scripts import release
+from tests.support.account.fake_account import FakeAccount
 from tests.support.processes.etcd import UnmanagedCluster
 
 
@@ -88,21 +88,15 @@ def test_stack_name_outside_ascii_is_refused(
     assert "only ASCII letters" in capsys.readouterr().err
 
 
-def test_refusal_by_a_function_is_not_reported_as_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
-    account = Account("eu-west-1", "")
+def test_refusal_by_a_function_is_not_reported_as_a_crash(account: FakeAccount) -> None:
     for error_type, expected_prefix in (
         ("Refused", "there is no user x"),
         ("KeyError", "etcd-etcd-upkeep failed: there is no"),
     ):
         payload = json.dumps({"errorType": error_type, "errorMessage": "there is no user x"})
-        answer = {"FunctionError": "Unhandled", "Payload": io.StringIO(payload)}
-        function = SimpleNamespace(
-            invoke=lambda answer=answer, **_: answer,
-            exceptions=SimpleNamespace(ResourceNotFoundException=KeyError),
-        )
-        monkeypatch.setattr(account, "client", lambda _, function=function: function)
+        account.responses["invoke"] = {"FunctionError": "Unhandled", "Payload": io.StringIO(payload)}
         with pytest.raises(CommandError, match=f"^{expected_prefix}"):
-            invoke_function(account, Stack("etcd", "", "", {}, {}), "upkeep", {})
+            invoke_function(account.connect(), Stack("etcd", "", "", {}, {}), "upkeep", {})
 
 
 def test_command_without_arguments_lists_subcommands(capsys: pytest.CaptureFixture[str]) -> None:

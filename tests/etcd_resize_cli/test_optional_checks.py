@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError
@@ -15,17 +14,17 @@ from botocore.exceptions import ClientError, ReadTimeoutError
 from etcd_resize.model.maintenance_operations import CreateSnapshot, ListUsers
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud import denials, invocations
+from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion import last_snapshot
 from etcd_resize_cli.deployment import upgrade_checks
-from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.subcommands import defragment, resize, snapshot, stack_changes
 from tests.support.account.clusters import create_account
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes.recovery_steps import count_writes, create_stack
-from tests.support.fakes.simulated_recovery import SimulatedOperations
+from tests.support.fakes.simulated_recovery import SimulatedStack
 
 
 def build_client_error(code: str, status: int) -> ClientError:
@@ -78,49 +77,27 @@ def test_status_reports_each_failed_call_as_unknown(
         assert (exit_status == 0, printed.startswith("etcd is fine")) == (is_fine, is_fine), operation
 
 
-def fail_health_function(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
-    def invoke(_account: object, _stack: object, function: str, _event: object) -> dict[str, str]:
-        if function == "health":
-            raise error
-        return {"Snapshot": "s3://bucket/snapshot"}
-
-    monkeypatch.setattr(invocations, "invoke_function", invoke)
-    for module in (snapshot, defragment):
-        monkeypatch.setattr(module, "get_cluster_stack", lambda *_: STACK)
+def create_account_without_health_report(world: SimulatedStack, error: Exception) -> FakeAccount:
+    account = SimulatedCluster(world).account
+    account.lambda_.functions["etcd-etcd-health"] = Mock(side_effect=error)
+    return account
 
 
 @each_error
-@pytest.mark.parametrize(
-    "run",
-    [
-        lambda: snapshot.run(Mock(), "etcd", Namespace(list=False, check=False)),
-        lambda: defragment.run(Mock(), "etcd", Namespace(compact=False)),
-        lambda: resize._require_healthy_voters(Mock(), STACK),
-        lambda: stack_changes.check_no_data_is_discarded(Mock(announce=print), STACK),
-    ],
-    ids=["snapshot", "defragment", "growth", "replace-or-shrink"],
-)
-def test_commands_continue_without_the_health_report(
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    run: Callable[[], object],
-    error: Exception,
-) -> None:
-    fail_health_function(monkeypatch, error)
-    assert not run()
-    assert "unknown" in read_output(capsys)
+@pytest.mark.parametrize("command", ["snapshot", "defragment", "resize 2", "replace etcd-1"])
+def test_commands_continue_without_the_health_report(command: str, error: Exception) -> None:
+    terminal = create_account_without_health_report(create_stack(1), error).run(f"etcd-resize {command}")
+    assert terminal.exit_status == 0, terminal.output
+    assert "unknown" in terminal.output
 
 
 @each_error
-@pytest.mark.usefixtures("fast_fake_stacks")
-def test_a_restore_continues_without_the_health_report(
-    monkeypatch: pytest.MonkeyPatch, error: Exception
-) -> None:
+def test_a_restore_continues_without_the_health_report(error: Exception) -> None:
     world = create_stack(3)
-    uri, operations = world.take_snapshot(), SimulatedOperations(world)
-    monkeypatch.setattr(operations, "fetch_health_report", Mock(side_effect=error))
-    Recovery(operations).restore_snapshot(uri, dry_run=False)
-    assert count_writes(world) == 2
+    terminal = create_account_without_health_report(world, error).run(
+        f"etcd-resize restore {world.take_snapshot()}"
+    )
+    assert (terminal.exit_status, count_writes(world)) == (0, 2), terminal.output
 
 
 @each_error
@@ -135,31 +112,35 @@ def test_a_call_ends_although_its_progress_cannot_be_read(
 
 
 @each_error
-def test_checks_that_protect_data_still_refuse(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
-    fail_health_function(monkeypatch, error)
-    monkeypatch.setattr("etcd_resize_cli.cloud.resource_inventory.take_inventory", lambda *_: MagicMock())
+def test_checks_that_protect_data_still_refuse(error: Exception) -> None:
+    account = create_account_without_health_report(create_stack(1), error).connect()
     with pytest.raises(type(error)):
-        last_snapshot.forecast_deletion(Mock(), STACK)
+        last_snapshot.forecast_deletion(account, get_cluster_stack(account, "etcd"))
     with pytest.raises(type(error)):
-        upgrade_checks.check_v2_api_unused(Mock(), STACK, "3.6.17", print)
+        upgrade_checks.check_v2_api_unused(account, STACK, "3.6.17", print)
 
 
 @pytest.mark.parametrize("error", OUTAGES)
 @pytest.mark.parametrize(
     ("send", "attempts"),
     [
-        (lambda: invocations.fetch_health_report(Mock(), STACK), 3),
-        (lambda: invocations.send_request(Mock(), STACK, ListUsers()), 3),
-        (lambda: invocations.fetch_health_report(Mock(), STACK, test_write=True), 1),
-        (lambda: invocations.fetch_health_report(Mock(), Stack("of-release-0-4", "id", "", {}, {})), 1),
-        (lambda: invocations.send_request(Mock(), STACK, CreateSnapshot()), 1),
+        (lambda account: invocations.fetch_health_report(account, STACK), 3),
+        (lambda account: invocations.send_request(account, STACK, ListUsers()), 3),
+        (lambda account: invocations.fetch_health_report(account, STACK, test_write=True), 1),
+        (
+            lambda account: invocations.fetch_health_report(
+                account, Stack("of-release-0-4", "id", "", {}, {})
+            ),
+            1,
+        ),
+        (lambda account: invocations.send_request(account, STACK, CreateSnapshot()), 1),
     ],
     ids=["health", "users", "health-with-write", "health-of-0.4", "snapshot"],
 )
 def test_only_an_invocation_that_changes_nothing_is_retried(
-    monkeypatch: pytest.MonkeyPatch, send: Callable[[], object], attempts: int, error: Exception
+    account: FakeAccount, send: Callable[[Account], object], attempts: int, error: Exception
 ) -> None:
-    monkeypatch.setattr(invocations, "invoke_function", invoke := Mock(side_effect=error))
+    account.responses["invoke"] = error
     with suppress(type(error)):
-        send()
-    assert invoke.call_count == attempts
+        send(account.connect())
+    assert len(account.list_requests("invoke")) == attempts

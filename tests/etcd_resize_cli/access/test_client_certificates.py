@@ -8,15 +8,16 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
 
 from etcd_resize.certificates import pki
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, RestartMember
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import bundles, client_certificates, connection
-from etcd_resize_cli.cloud import stack_watcher
+from tests.support.account.services import ACCESS_DENIED
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes.described_stack import STACK
+from tests.support.fakes.recovery_steps import create_stack
 
 CA = pki.create_ca("theirs", 1_795_000_000.0)
 BUNDLE_FILES = {"ca.pem": CA.certificate, "client.pem": "new certificate", "client-key.pem": "new key"}
@@ -98,19 +99,17 @@ def test_an_interrupted_renewal_says_that_its_key_may_be_lost(
 
 
 @pytest.mark.parametrize("may_read_events", [True, False])
-def test_each_restart_is_printed_if_the_user_may_follow_the_stack(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, may_read_events: bool
-) -> None:
+def test_each_restart_is_printed_if_the_user_may_follow_the_stack(*, may_read_events: bool) -> None:
+    world = create_stack(1, Tls="on")
+    account = SimulatedCluster(world).account
     plan = Plan("close all connections", (RestartMember(Member(10, "etcd-2", ())),))
-    log = [{"timestamp": 0, "message": f"{PLAN_LOG_PREFIX}{plan}"}]
-    denied = ClientError({"Error": {"Code": "AccessDenied"}}, "DescribeStackEvents")
-    list_events = Mock(return_value=iter(()), side_effect=None if may_read_events else denied)
-    invoke = Mock(side_effect=[{"Revoked": 1, "Unfinished": []}, {"Restarted": ["etcd-2"]}])
-    monkeypatch.setattr(stack_watcher, "iter_stack_events", list_events)
-    monkeypatch.setattr("etcd_resize_cli.cloud.function_logs.fetch_log_events", Mock(return_value=log))
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
-    application = client_certificates.Application(Mock(), STACK, "orders")
-    client_certificates.revoke_certificates(application, only_old=False, disconnect=True)
-    printed = capsys.readouterr()
-    assert printed.out.endswith("Restarted etcd-2.\n")
-    assert ("  restart etcd-2 (a)\n" in printed.err) == may_read_events
+    account.responses["filter_log_events"] = {
+        "events": [{"timestamp": 0, "message": f"{PLAN_LOG_PREFIX}{plan}"}]
+    }
+    if not may_read_events:
+        account.responses["describe_stack_events"] = ACCESS_DENIED
+    responses = [{"Revoked": 1, "Unfinished": []}, {"Restarted": ["etcd-2"]}]
+    account.lambda_.functions["etcd-etcd-resize"] = Mock(side_effect=responses)
+    terminal = account.run("etcd-resize client revoke orders --disconnect")
+    assert terminal.stdout.endswith("Restarted etcd-2.\n"), terminal.output
+    assert ("  restart etcd-2 (a)\n" in terminal.stderr) == may_read_events

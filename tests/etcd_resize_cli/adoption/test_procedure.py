@@ -4,26 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from io import StringIO
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from rich.console import Console
 
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
-from etcd_resize.model.report import HealthReport, build_reported_member
 from etcd_resize.model.restart_lock import RestartLock
-from etcd_resize_cli.adoption import procedure
-from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.terminal import Terminal
 from tests.support.fakes.stack import FakeMachine, FakeStack
 
 OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
 OWN_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
-STACK = Stack("etcd", "id", "UPDATE_COMPLETE", {"VpcId": "vpc-1"}, {"ClientEndpoints": "endpoints"})
 
 
 class JoinedStack(FakeStack):
@@ -39,18 +35,13 @@ class JoinedStack(FakeStack):
     def invoke(self, event: Mapping[str, Any]) -> dict[str, Any]:
         return run_maintenance_action(self.stack(), event, self.budget)
 
-    def build_report(self) -> HealthReport:
-        view = self.stack().connect(self.stack().state).view()
-        members = (
-            replace(build_reported_member(member, view), serves_v2=self.etcd.serves_v2)
-            for member in view.members
-        )
-        return HealthReport(version=view.version, members=tuple(members))
-
     def adopt(self, *, force: bool = False, dry_run: bool = False, asks: bool = False) -> str:
-        changer = Mock(console=Console(file=StringIO()), echo=self.printed.append, dry_run=dry_run)
-        changer.update = lambda _, parameters: self.resize(len(self.member_entries), **parameters)
-        procedure.Adoption(changer, STACK, needs_confirmation=asks, accepts_risks=force).run()
+        """Run the command, and raise its error message. If it ``asks``, the user types "yes" instead of the name."""
+        line = f"etcd-resize adopt {'--force' * force} {'--dry-run' * dry_run} {'--yes' * (not asks)}"
+        terminal = SimulatedCluster(self).account.run(line, Terminal(lambda _: "yes"))
+        self.printed += terminal.stdout.splitlines()
+        if terminal.exit_status:
+            raise CommandError(terminal.error)
         return "\n".join(self.printed)
 
     def assert_refused(self, message: str, **options: bool) -> None:
@@ -61,15 +52,8 @@ class JoinedStack(FakeStack):
 
 
 @pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch) -> JoinedStack:
-    world = JoinedStack()
-    monkeypatch.setattr(
-        "etcd_resize_cli.cloud.invocations.invoke_function", lambda *call: world.invoke(call[-1])
-    )
-    monkeypatch.setattr(procedure, "get_cluster_stack", lambda *_: STACK)
-    monkeypatch.setattr(procedure, "find_instances", lambda *_: [])
-    monkeypatch.setattr(procedure, "fetch_health_report", lambda *_: world.build_report())
-    return world
+def world() -> JoinedStack:
+    return JoinedStack()
 
 
 def test_upgrade_and_v2_keys_are_named_before_the_confirmation(world: JoinedStack) -> None:
@@ -90,14 +74,14 @@ def test_snapshot_and_leadership_come_before_the_first_removal(world: JoinedStac
         "Done: move the leadership",
         *(f"Done: remove {name}" for name in OLD_MEMBERS),
     ]
-    assert [line[: len(step)] for line, step in zip(world.printed[1:6], steps, strict=True)] == steps
+    lines = [line for line in world.printed if line.startswith(("The snapshot is", "Done: "))]
+    assert [line[: len(step)] for line, step in zip(lines, steps, strict=True)] == steps
     assert (world.list_member_names(), world.stack().settings.endpoints) == (OWN_NAMES, ())
 
 
-def test_dry_run_and_wrong_answer_change_nothing(world: JoinedStack, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dry_run_and_wrong_answer_change_nothing(world: JoinedStack) -> None:
     assert "older than 1h" in world.adopt(dry_run=True)
     assert (world.etcd.history, world.bucket.snapshots) == ([], [])
-    monkeypatch.setattr("sys.stdin", StringIO("yes\n"))
     world.assert_refused("nothing was changed", asks=True)
 
 
@@ -129,7 +113,7 @@ def test_unhealthy_stack_is_refused_even_if_forced(world: JoinedStack, down: int
 def test_no_member_is_removed_if_the_new_ones_cannot_reach_each_other(world: JoinedStack) -> None:
     own_ids = [world.ids[name] for name in OWN_NAMES]
     world.etcd.broken_links |= {(first, second) for first in own_ids for second in own_ids}
-    with pytest.raises(Refused, match="would have no quorum"):
+    with pytest.raises(CommandError, match="would have no quorum"):
         world.adopt(force=True)
     assert world.etcd.history == ["snapshot etcd-1"]
 
@@ -155,7 +139,7 @@ SURPRISES: dict[str, Callable[[JoinedStack], object]] = {
 @pytest.mark.parametrize("message", SURPRISES)
 def test_change_after_the_first_removal_stops_the_adoption(world: JoinedStack, message: str) -> None:
     world.call_after_change("remove old-1", lambda: SURPRISES[message](world))
-    with pytest.raises((CommandError, Refused), match=message):
+    with pytest.raises(CommandError, match=message):
         world.adopt()
     assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]
 
@@ -163,7 +147,7 @@ def test_change_after_the_first_removal_stops_the_adoption(world: JoinedStack, m
 @pytest.mark.parametrize("name", OLD_MEMBERS)
 def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
     world.call_after_change(f"remove {name}", Mock(side_effect=KeyboardInterrupt))
-    with pytest.raises(KeyboardInterrupt, match="To continue, run etcd-resize adopt"):
+    with pytest.raises(CommandError, match="To continue, run etcd-resize adopt"):
         world.adopt()
     world.bucket.write_restart_lock(world.stack().prefix, RestartLock(world.clock.time() + 60))
     world.adopt()

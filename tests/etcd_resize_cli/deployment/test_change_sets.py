@@ -35,8 +35,10 @@ from tests.support.account.clusters import REPORT
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, Document, build_error
 from tests.support.account.services.stacks import ResourceRecord, StackRecord
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import CommandFailedError
 from tests.support.checkout.templates import TEMPLATE
+from tests.support.fakes.recovery_steps import create_stack
 
 FAILED_STACK_PARAMETERS = {
     "ClusterSize": "5",
@@ -428,15 +430,11 @@ def test_interrupted_deployment_names_the_protection_that_it_has_not_set(
         changer.deploy(upload, {}, DECLARED_PARAMETERS)
 
 
-def test_interrupted_upgrade_names_the_steps_that_have_not_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"EtcdVersion": "3.5.36"})
-    changer = Mock(update=Mock(side_effect=KeyboardInterrupt))
-    monkeypatch.setattr(upgrade_command, "build_changer_with_role", lambda *_: changer)
-    monkeypatch.setattr(upgrade_command, "get_cluster_stack", lambda *_: stack)
-    monkeypatch.setattr(upgrade_command.upgrade_checks, "check_v2_api_unused", Mock())
-    monkeypatch.setattr(replacement, "build_replacement_parameters", lambda *_: {})
-    with pytest.raises(KeyboardInterrupt, match=r"The upgrade to etcd 3\.7\.4 has not started"):
-        upgrade_command.run(Mock(), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
+def test_interrupted_upgrade_names_the_steps_that_have_not_started() -> None:
+    world = create_stack(1, EtcdVersion="3.5.36")
+    account = SimulatedCluster(world).account
+    account.responses["execute_change_set"] = KeyboardInterrupt()
+    assert "The upgrade to etcd 3.7.4 has not started" in account.run("etcd-resize upgrade 3.7.4").error
 
 
 @pytest.mark.parametrize(

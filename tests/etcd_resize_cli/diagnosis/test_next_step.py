@@ -113,7 +113,7 @@ def test_defragment_warns_if_the_database_stays_full(
 
 def fail_update(monkeypatch: pytest.MonkeyPatch, subcommand: str) -> None:
     """Make a subcommand wait for an update that CloudFormation rolls back."""
-    changer, watcher = change_sets.StackChanger(Mock(), "etcd", Mock()), Mock()
+    changer, watcher = change_sets.StackChanger(FakeAccount().connect(), "etcd", Mock()), Mock()
     watcher.wait_for_completion.return_value = "UPDATE_ROLLBACK_COMPLETE"
     monkeypatch.setattr(change_sets, "explain_last_failure", lambda *_: "the cause")
     monkeypatch.setattr(

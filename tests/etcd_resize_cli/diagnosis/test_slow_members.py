@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize.planning.rules import find_members_that_block_joins
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.stack_parameters import StackParameters
+from tests.support.account.advice import run_status
+from tests.support.account.clusters import create_account
 from tests.support.fakes.health_reports import (
     SLOW_READ,
     UNREACHABLE,
@@ -167,21 +165,13 @@ def test_member_that_serves_is_not_replaced_for_a_slow_read_alone(follower: dict
 
 
 @pytest.mark.parametrize("leader", [{}, WRITE_TIMEOUT, READ_TIMEOUT | {"version": ""}])
-def test_delayed_followers_are_checked_again_whoever_is_at_fault(
-    monkeypatch: pytest.MonkeyPatch, leader: dict[str, Any]
-) -> None:
+def test_delayed_followers_are_checked_again_whoever_is_at_fault(leader: dict[str, Any]) -> None:
     recovered = build_report({}, {}, {})
-    fetch_report = Mock(
-        side_effect=map(parse_report, [build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
-    )
-    monkeypatch.setattr(observation, "fetch_health_report", fetch_report)
-    monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", Mock())
-    for module in ("members", "survey", "outdated_role", "monitoring", "resource_inventory"):
-        monkeypatch.setattr(observation, module, MagicMock())
-    situation = Mock(side_effect=Situation)
-    monkeypatch.setattr(observation, "Situation", situation)
-    observation.observe_cluster(Mock(), Mock(is_changing=False, parameters=StackParameters()))
-    assert situation.call_args.kwargs["recently_serving"] == {"1", "2", "3"}
+    fetch_report = Mock(side_effect=[build_report(leader, SLOW_READ, READ_TIMEOUT), recovered, recovered])
+    account = create_account("etcd")
+    account.lambda_.functions["etcd-etcd-health"] = fetch_report
+    _, verdict = run_status(account)
+    assert verdict.situation.recently_serving == {"1", "2", "3"}
     assert fetch_report.call_count == 3
 
 

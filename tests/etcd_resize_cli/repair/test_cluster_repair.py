@@ -12,16 +12,21 @@ from etcd_resize.errors import Retryable
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.planning.health.assessment import assess_view
+from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_connection, cluster_repair
+from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_problems, build_report
-from tests.support.fakes.recovery_steps import create_stack, get_instance
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.recovery_steps import create_stack, get_instance, observe_cluster, open_operations
 from tests.support.fakes.situations import parse_situation
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
 FOLLOWS_SECOND = Health(serving=True, reachable=True, leader=2)
 SILENT = Health(serving=False)
+STACK = Stack("etcd", "id", "UPDATE_COMPLETE", {}, {})
+READ_VERBS = {"describe", "filter", "get", "head", "invoke", "list"}
+"""The first words of the calls with which the command observes a cluster."""
 
 
 def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[int, ...]]:
@@ -31,11 +36,10 @@ def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[
     )
     gateway = Mock(view=lambda: ClusterView(1, members, has_quorum=True))
     report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
-    operations = SimulatedOperations(SimulatedStack())
-    (repair,) = cluster_repair.plan_cluster_repairs(
-        operations.account, operations.stack, parse_situation(report)
-    )
-    with pytest.MonkeyPatch.context() as patch:
+    with open_operations(create_stack(1)) as operations, pytest.MonkeyPatch.context() as patch:
+        (repair,) = cluster_repair.plan_cluster_repairs(
+            operations.account, operations.stack, parse_situation(report)
+        )
         patch.setattr(
             cluster_repair, "ClusterConnection", lambda *_: Mock(connect_to_cluster=lambda: gateway)
         )
@@ -62,33 +66,32 @@ def test_member_is_not_removed_if_another_one_has_failed_during_the_confirmation
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = create_stack(3)
-    operations = SimulatedOperations(world)
-    planned = operations.assess_cluster()
+    planned = observe_cluster(world).assessment
     world.destroy(get_instance(world, 2))
     # The mock keeps the proxy function's own check from hiding a missing one in the command.
     gateway = Mock(view=world.stack().connect(world.state).view)
     monkeypatch.setattr(
         cluster_repair, "ClusterConnection", lambda *_: Mock(connect_to_cluster=lambda: gateway)
     )
-    with pytest.raises(CommandError, match="the cluster would have no quorum"):
+    with (
+        open_operations(world) as operations,
+        pytest.raises(CommandError, match="the cluster would have no quorum"),
+    ):
         cluster_repair._remove_member_and_disarm_corrupt_alarm(
             operations.account, operations.stack, planned, planned.voters[2].id
         )
     gateway.remove.assert_not_called()
 
 
-def test_orphaned_instance_is_not_terminated_if_it_has_joined_during_the_confirmation(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    world, account = create_stack(3), Mock()
-    operations = SimulatedOperations(world)
-    monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: operations.stack)
-    monkeypatch.setattr(cluster_repair, "observe_cluster", lambda *_: operations.observe_cluster())
-    with pytest.raises(CommandError, match="no instance was deleted"):
+def test_orphaned_instance_is_not_terminated_if_it_has_joined_during_the_confirmation() -> None:
+    world = create_stack(3)
+    account = DamagedCluster(world).account
+    stack = get_cluster_stack(account.connect(), "etcd")
+    with account.replace_edges(), pytest.raises(CommandError, match="no instance was deleted"):
         cluster_repair.delete_orphaned_instances_and_their_stacks(
-            account, operations.stack, [get_instance(world, 3)]
+            account.connect(), stack, [get_instance(world, 3)]
         )
-    assert account.mock_calls == []
+    assert {operation.partition("_")[0] for operation, _ in account.calls} <= READ_VERBS
 
 
 def test_expired_certificates_are_renewed_although_they_hide_the_quorum(
@@ -98,21 +101,17 @@ def test_expired_certificates_are_renewed_although_they_hide_the_quorum(
     send_request, fetch_report = Mock(), Mock(return_value=Mock(has_quorum=True))
     monkeypatch.setattr(cluster_repair, "send_request", send_request)
     monkeypatch.setattr(cluster_repair, "fetch_health_report", fetch_report)
-    (repair,) = cluster_repair.plan_cluster_repairs(Mock(), Mock(), parse_situation(report))
+    (repair,) = cluster_repair.plan_cluster_repairs(FakeAccount().connect(), STACK, parse_situation(report))
     repair.perform()
     assert isinstance(send_request.call_args.args[2], RenewStackCertificates)
     assert fetch_report.called
 
 
 @pytest.mark.parametrize("is_change", [True, False], ids=["removal", "read"])
-def test_only_a_read_is_sent_again_after_a_lost_response(
-    monkeypatch: pytest.MonkeyPatch, *, is_change: bool
-) -> None:
+def test_only_a_read_is_sent_again_after_a_lost_response(account: FakeAccount, *, is_change: bool) -> None:
     """The cluster may have changed since the safety rule has allowed the removal."""
-    invoke = Mock(side_effect=ReadTimeoutError(endpoint_url="lambda"))
-    monkeypatch.setattr(cluster_connection, "invoke_function", invoke)
-    monkeypatch.setattr("time.sleep", lambda _: None)
-    gateway = cluster_connection.create_etcd_proxy_client(Mock(), Mock()).connect(
+    account.responses["invoke"] = invoke = Mock(side_effect=ReadTimeoutError(endpoint_url="lambda"))
+    gateway = cluster_connection.create_etcd_proxy_client(account.connect(), STACK).connect(
         ["http://10.0.0.2:2379"], None, None
     )
     with suppress(ReadTimeoutError, Retryable):

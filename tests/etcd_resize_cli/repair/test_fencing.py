@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from dataclasses import replace
 from unittest.mock import Mock
@@ -27,8 +28,11 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.recovery_steps import (
     count_writes,
@@ -36,10 +40,14 @@ from tests.support.fakes.recovery_steps import (
     get_host,
     get_instance,
     interrupt_restore,
+    observe_cluster,
+    open_operations,
+    recover_without_replacements,
+    repair,
+    restore,
+    run_command,
 )
 from tests.support.fakes.simulated_recovery import (
-    SimulatedInstanceControl,
-    SimulatedOperations,
     SimulatedStack,
 )
 from tests.support.fakes.situations import parse_situation
@@ -54,13 +62,11 @@ def lose_zone(world: SimulatedStack, *numbers: int) -> None:
 
 
 def run_repair(world: SimulatedStack, *abandon: str) -> str:
-    operations = SimulatedOperations(world)
-    RepairWorkflow(operations, abandon=abandon).run()
-    return operations.output.getvalue()
+    return run_command(world, " --abandon ".join(("repair --yes", *abandon))).output
 
 
 def list_problem_kinds(world: SimulatedStack) -> list[str]:
-    return [problem.kind for problem in diagnose_problems(SimulatedOperations(world).observe_cluster())]
+    return [problem.kind for problem in diagnose_problems(observe_cluster(world))]
 
 
 def test_a_repair_continues_from_the_survivor_if_the_others_cannot_start() -> None:
@@ -100,7 +106,7 @@ def test_a_majority_that_may_still_run_stops_a_repair_and_a_restore(abandon: tup
     with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-2,etcd-3$"):
         run_repair(world, *abandon)
     with pytest.raises(CommandError, match="two clusters"):
-        Recovery(SimulatedOperations(world), abandon=abandon).restore_snapshot(snapshot, dry_run=False)
+        restore(world, " --abandon ".join(("--yes", *abandon)), snapshot)
     assert world.state == before
 
 
@@ -109,8 +115,7 @@ def test_repair_of_a_working_cluster_keeps_the_healthy_members_whose_agents_are_
     interrupt_restore(world, JOINING)
     assert world.write()
     get_host(world, 1).machine.is_silent = True
-    operations = SimulatedOperations(world)
-    assert Recovery(operations).recover_quorum(operations.fetch_health_report()) == LostMembers()
+    assert recover_without_replacements(world) == LostMembers()
     assert (get_host(world, 1).runs_etcd, count_writes(world)) == (True, 3)
 
 
@@ -119,13 +124,12 @@ def test_member_list_of_the_old_cluster_does_not_make_the_new_cluster_a_minority
 ) -> None:
     """etcd-1 alone is the quorum of the cluster that the interrupted restore has started."""
     world = create_stack(3)
-    operations = SimulatedOperations(world)
-    old_report = replace(operations.fetch_health_report(), recovering=True)
+    old_report = replace(observe_cluster(world).report, recovering=True)
     interrupt_restore(world, JOINING)
     lose_zone(world, 1)
-    monkeypatch.setattr(operations, "fetch_health_report", lambda: old_report)
+    monkeypatch.setattr(StackOperations, "fetch_health_report", lambda _: old_report)
     with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
-        Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
+        restore(world)
 
 
 def test_command_does_not_claim_a_consent_that_the_user_has_not_given(
@@ -133,11 +137,11 @@ def test_command_does_not_claim_a_consent_that_the_user_has_not_given(
 ) -> None:
     world = create_stack(3)
     lose_zone(world, 3)
-    operations = SimulatedOperations(world)
-    monkeypatch.setattr(
-        operations, "send_recovery_request", send := Mock(wraps=operations.send_recovery_request)
-    )
-    Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
+    with open_operations(world) as operations:
+        monkeypatch.setattr(
+            operations, "send_recovery_request", send := Mock(wraps=operations.send_recovery_request)
+        )
+        Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
     (request,) = send.call_args.args
     assert (request.unstopped_instances, request.abandoned_instances) == ((get_instance(world, 3),), ())
 
@@ -148,7 +152,7 @@ def test_an_abandoned_majority_needs_no_second_consent_in_the_next_repair() -> N
     assert "two clusters" in run_repair(world, "etcd-2", get_instance(world, 3))
     abandoned = sorted(get_instance(world, number) for number in (2, 3))
     assert list_instances_to_fence(world.state) == abandoned
-    Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
+    restore(world, uri=world.take_snapshot())
     assert (count_writes(world), list_instances_to_fence(world.state)) == (2, abandoned)
 
 
@@ -175,10 +179,9 @@ def test_the_only_voter_of_an_interrupted_recovery_is_no_minority(phase: str) ->
     world = create_stack(3)
     interrupt_restore(world, phase)
     lose_zone(world, 1)
-    operations = SimulatedOperations(world)
     with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
-        RepairWorkflow(operations, give_up=["etcd-1"]).run()
-    RepairWorkflow(operations, give_up=["etcd-1"], abandon=["etcd-1"]).run()
+        run_command(world, "repair --give-up etcd-1")
+    run_command(world, "repair --give-up etcd-1 --abandon etcd-1")
     assert count_writes(world) == 2
 
 
@@ -191,7 +194,7 @@ def test_the_only_voter_after_a_repair_without_replacements_is_no_minority() -> 
     run_repair(world)
     lose_zone(world, 1)
     with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
-        Recovery(SimulatedOperations(world)).restore_snapshot(snapshot, dry_run=False)
+        restore(world, uri=snapshot)
 
 
 def test_a_minority_of_a_settled_cluster_is_left_running_although_no_member_answers() -> None:
@@ -199,9 +202,7 @@ def test_a_minority_of_a_settled_cluster_is_left_running_although_no_member_answ
     for number in (1, 2):
         get_host(world, number).has_crashed = True
     lose_zone(world, 3)
-    operations = SimulatedOperations(world)
-    Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
-    assert "too few for the quorum of the old cluster" in operations.output.getvalue()
+    assert "too few for the quorum of the old cluster" in restore(world)
 
 
 def test_a_member_that_answers_again_and_starts_the_new_cluster_is_not_left_running() -> None:
@@ -232,7 +233,7 @@ def test_status_warns_of_an_instance_that_hangs_in_its_termination(monkeypatch: 
         lambda instance: replace(get_state(instance), is_shutting_down=instance == hanging),
     )
     assert request_recovery(world) == {"Replace": "etcd-2, etcd-3"}
-    situation = SimulatedOperations(world).observe_cluster()
+    situation = observe_cluster(world)
     assert "unfenced" not in list_problem_kinds(world)
     instances = [replace(it, state="shutting-down") if it.id == hanging else it for it in situation.instances]
     assert diagnose_problems(replace(situation, instances=instances))[0].kind == "unfenced"
@@ -243,7 +244,7 @@ def test_restart_without_a_quorum_refuses_the_members_that_a_recovery_has_abando
     lose_zone(world, 2, 3)
     run_repair(world, "etcd-2", "etcd-3")
     world.set_power(get_instance(world, 1), is_powered=False)
-    assessment = SimulatedOperations(world).assess_cluster()
+    assessment = observe_cluster(world).assessment
     refusal = plan_next_restart(assessment, ["etcd-1", "etcd-2", "etcd-3"])
     assert isinstance(refusal, RestartRefusal)
     assert refusal.reason.startswith("etcd-2: left behind")
@@ -267,8 +268,10 @@ def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
     situation = parse_situation(
         {"has_quorum": False, "unstopped": ["i-2", "i-3"]}, instances, failed_zones={"b"}
     )
-    (repair,) = fencing.plan_stopping_abandoned_instances(Mock(), situation)
-    repair.perform()
+    account = FakeAccount()
+    account.ec2.instances = {instance.id: InstanceRecord() for instance in instances}
+    (stop,) = fencing.plan_stopping_abandoned_instances(account.connect(), situation)
+    stop.perform()
     assert timeouts == dict.fromkeys(("i-2", "i-3"), fencing.FAILED_ZONE_STOP_TIMEOUT_SECONDS)
     assert capsys.readouterr().out == "EC2 still cannot stop etcd-2 (i-2), etcd-3 (i-3).\n"
 
@@ -289,7 +292,8 @@ def test_an_update_forgets_the_abandoned_instances_that_are_known_to_be_terminat
     monkeypatch.setattr(
         world.instances, "get_state_and_scheduled_stop", lambda it: states.get(it) or get_state(it)
     )
-    SimulatedOperations(world).update_stack(LostMembers(("etcd-3", "etcd-4", "etcd-5")))
+    with open_operations(world) as operations:
+        operations.update_stack(LostMembers(("etcd-3", "etcd-4", "etcd-5")))
     assert {*world.state.recovery.unstopped_instances} == {hanging, running}
 
 
@@ -308,11 +312,15 @@ def test_foreign_instances_at_the_addresses_of_voters_count_but_get_no_tag_and_n
     monkeypatch: pytest.MonkeyPatch, numbers: tuple[int, ...], abandon: tuple[str, ...]
 ) -> None:
     world = create_stack(3)
-    copies = [MemberInstance(f"etcd-{number}", "", f"i-copy{number}", "running") for number in numbers]
-    addresses = {get_host(world, number).machine.identity.address for number in numbers}
+    addresses = {get_host(world, number).machine.identity.address: number for number in numbers}
+    account = DamagedCluster(world).account
+    account.ec2.instances |= {
+        f"i-copy{number}": InstanceRecord(address, details={"Tags": []})
+        for address, number in addresses.items()
+    }
     for number in (2, 3):
         world.destroy(get_instance(world, number))
-    get_statuses, tagged = world.get_statuses, list[MemberInstance]()
+    get_statuses = world.get_statuses
     monkeypatch.setattr(
         world,
         "get_statuses",
@@ -321,16 +329,14 @@ def test_foreign_instances_at_the_addresses_of_voters_count_but_get_no_tag_and_n
             for identity, status in get_statuses(identities).items()
         },
     )
-    monkeypatch.setattr(SimulatedInstanceControl, "list_foreign_instances", lambda *_: copies)
-    monkeypatch.setattr(
-        SimulatedInstanceControl, "permit_automatic_stop", lambda _, chosen: tagged.extend(chosen)
-    )
     if abandon:
-        with pytest.raises(
-            CommandError, match=r"two clusters.*you have stopped i-copy2.*--abandon etcd-2,etcd-3$"
-        ):
-            run_repair(world)
-    assert "The stack never stops i-copy2" in run_repair(world, *abandon)
+        refusal = account.run("etcd-resize repair").error
+        assert re.search(r"two clusters.*you have stopped i-copy2.*--abandon etcd-2,etcd-3$", refusal)
+    assert (
+        "The stack never stops i-copy2"
+        in account.run(" --abandon ".join(("etcd-resize repair", *abandon))).output
+    )
+    tagged = account.list_requests("create_tags")
     assert (count_writes(world), tagged, world.state.recovery.unstopped_instances) == (2, [], ())
 
 
@@ -338,7 +344,7 @@ def test_repair_stops_an_abandoned_instance_that_release_0_8_reports_as_a_split_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Regression test: status said that repair stops the instance, and repair referred to status."""
-    operations, stopped = SimulatedOperations(create_stack(3)), list[str]()
+    world, stopped = create_stack(3), list[str]()
     problem = {"kind": "refused", "text": "the endpoints belong to different clusters: a to 1, b to 2"}
     report = {
         "state": "unavailable",
@@ -346,11 +352,11 @@ def test_repair_stops_an_abandoned_instance_that_release_0_8_reports_as_a_split_
         "findings": {"problems": [problem], "warnings": []},
     }
     split = Situation(parse_report(report), [MemberInstance("etcd-3", "10.0.0.4", "i-3", "running")])
-    healthy = operations.observe_cluster()
-    monkeypatch.setattr(operations, "observe_cluster", lambda: healthy if stopped else split)
+    healthy = observe_cluster(world)
+    monkeypatch.setattr(StackOperations, "observe_cluster", lambda _: healthy if stopped else split)
     monkeypatch.setattr(instance_power, "stop_instance", lambda _, instance, __: stopped.append(instance))
-    assert [*RepairWorkflow(operations).describe_next_steps()] == [
+    assert run_command(world, "repair --dry-run").stdout.splitlines()[:-1] == [
         "- stop etcd-3 (i-3), which may still run the old cluster"
     ]
-    assert RepairWorkflow(operations).run().is_complete
+    repair(world)
     assert stopped == ["i-3"]

@@ -25,10 +25,11 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, confirmation, progress
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account.terminal import Terminal, create_terminal
 from tests.support.fakes import events
 from tests.support.fakes.certificates import find_rejecting_members, invoke_action
 from tests.support.fakes.etcd import FakeGateway
@@ -39,11 +40,16 @@ from tests.support.fakes.recovery_steps import (
     get_host,
     get_instance,
     interrupt_restore,
+    observe_cluster,
+    open_operations,
+    recover_without_replacements,
     repair,
+    restore,
+    restore_without_replacements,
+    run_command,
 )
 from tests.support.fakes.simulated_recovery import (
     MEMORY_FAULT_OUTPUT,
-    SimulatedOperations,
     SimulatedStack,
     build_member_stack,
 )
@@ -86,9 +92,8 @@ def test_silent_member_is_given_up_without_the_flag_if_another_member_has_data()
 def test_restore_and_rebuild_say_that_v2_keys_are_lost() -> None:
     world = create_stack(3, EtcdVersion="3.5.36")
     for serves_v2 in (False, True):
-        world.etcd.serves_v2, operations = serves_v2, SimulatedOperations(world)
-        Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=True)
-        assert ("v2 API" in operations.output.getvalue()) == serves_v2
+        world.etcd.serves_v2 = serves_v2
+        assert ("v2 API" in restore(world, "--dry-run")) == serves_v2
     for number in (1, 2):
         world.destroy(get_instance(world, number))
     assert "the v2 API. If they do, all its keys are lost" in repair(world)
@@ -117,17 +122,19 @@ def test_release_0_6_preview_does_not_hide_unknown_data(monkeypatch: pytest.Monk
     del outlook["unusable_members"]
     requests = list[RecoveryRequest]()
 
-    def reply_as_release_0_6(_: SimulatedOperations, request: RecoveryRequest) -> RecoveryReply:
+    def reply_as_release_0_6(_: StackOperations, request: RecoveryRequest) -> RecoveryReply:
         requests.append(request)
         return request.deserialize_response({"Outlook": outlook} if request.dry_run else {"Replace": "all"})
 
-    monkeypatch.setattr(SimulatedOperations, "send_recovery_request", reply_as_release_0_6)
+    monkeypatch.setattr(StackOperations, "send_recovery_request", reply_as_release_0_6)
     with pytest.raises(CommandError, match="--give-up etcd-1"):
         repair(world)
     assert [request.dry_run for request in requests] == [True]
-    assert Recovery(SimulatedOperations(world), give_up=["etcd-1"]).recover_quorum(
-        parse_report({"recovering": True})
-    ) == LostMembers(is_whole_cluster=True)
+    with open_operations(world) as operations:
+        lost_members = Recovery(operations, give_up=["etcd-1"]).recover_quorum(
+            parse_report({"recovering": True})
+        )
+    assert lost_members == LostMembers(is_whole_cluster=True)
 
 
 @pytest.mark.parametrize("accepts_loss", [True, False])
@@ -144,12 +151,12 @@ def test_snapshot_is_offered_after_a_damaged_database(*, accepts_loss: bool) -> 
         prompts.append(prompt)
         return accepts_loss or len(prompts) == 1
 
-    workflow = RepairWorkflow(SimulatedOperations(world, answer))
+    terminal = create_terminal(answer)
     if accepts_loss:
-        assert (workflow.run().is_complete, count_writes(world)) == (True, 1)
+        assert (run_command(world, "repair", terminal).exit_status, count_writes(world)) == (0, 1)
     else:
         with pytest.raises(CommandError, match="nothing was changed"):
-            workflow.run()
+            run_command(world, "repair", terminal)
         assert (len(host.database.writes), world.state.recovery.unfinished) == (2, False)
     assert "the newest data:\n  the member etcd-1" in prompts[0]
     assert f"the newest data:\n  the snapshot {world.bucket.snapshots[0]}" in prompts[1]
@@ -237,16 +244,12 @@ def test_instances_that_a_recovery_has_left_behind_are_not_started_again() -> No
     for number in (1, 2):
         get_host(world, number).is_disk_full = True
     world.synchronize()
-    operations = SimulatedOperations(world)
-    assert Recovery(operations).recover_quorum(operations.fetch_health_report()) == LostMembers(
-        ("etcd-1", "etcd-2")
-    )
+    assert recover_without_replacements(world) == LostMembers(("etcd-1", "etcd-2"))
     for number in (1, 2):
         get_host(world, number).is_disk_full = False
     get_host(world, 3).has_crashed = True
     world.synchronize()
-    RepairWorkflow(operations).run()
-    assert "Restarting etcd-3. " in operations.output.getvalue()
+    assert "Restarting etcd-3. " in run_command(world, "repair").output
     assert count_writes(world) == 2
 
 
@@ -264,10 +267,10 @@ def test_slow_leader_is_replaced_with_a_deleted_member_stack_instead_of_its_wait
     world = create_stack(5)
     world.destroy(get_instance(world, 5))
     world.deleted_resources.append(build_member_stack(5))
-    observe_cluster = SimulatedOperations.observe_cluster
+    observe = StackOperations.observe_cluster
 
-    def observe_slow_leader(operations: SimulatedOperations) -> Situation:
-        situation = observe_cluster(operations)
+    def observe_slow_leader(operations: StackOperations) -> Situation:
+        situation = observe(operations)
         if world.deleted_resources:
             leader, follower, *others = situation.report.members
             assert leader.leader
@@ -275,7 +278,7 @@ def test_slow_leader_is_replaced_with_a_deleted_member_stack_instead_of_its_wait
             return replace(situation, report=replace(situation.report, members=(*slow, *others)))
         return situation
 
-    monkeypatch.setattr(SimulatedOperations, "observe_cluster", observe_slow_leader)
+    monkeypatch.setattr(StackOperations, "observe_cluster", observe_slow_leader)
     monkeypatch.setattr(cluster_repair, "_move_leadership_away", lambda *_: None)  # It is elected again.
     printed = repair(world)
     assert printed.index("- move the leadership away") < printed.index("- replace etcd-1, because")
@@ -286,8 +289,7 @@ def test_member_that_an_interrupted_repair_has_not_replaced_does_not_block_a_del
     for number in (1, 3):
         world.destroy(get_instance(world, number))
     world.deleted_resources.append(build_member_stack(3))
-    operations = SimulatedOperations(world)
-    Recovery(operations).recover_quorum(operations.fetch_health_report())
+    recover_without_replacements(world)
     assert "- replace etcd-1, because" in repair(world)
 
 
@@ -308,7 +310,7 @@ def test_repair_is_not_suggested_for_a_revocation_list_that_a_firewall_blocks() 
     get_host(world, 2).is_firewalled = True
     world.destroy(get_instance(world, 3))
     assert "Unfinished" in invoke_action(world, "revoke", "orders")
-    problems = diagnose_problems(SimulatedOperations(world).observe_cluster())
+    problems = diagnose_problems(observe_cluster(world))
     assert "revocation" in {problem.kind for problem in problems}
     assert findings.choose_next_command(problems) == ""
 
@@ -327,7 +329,7 @@ def test_cluster_is_repaired_in_the_same_run_as_its_stored_state(monkeypatch: py
     world = create_stack(1)
     world.etcd.alarms = ("NOSPACE on etcd-1",)
     diagnosis = StateDiagnosis((Repair("undelete state.json", lambda: None),))
-    monkeypatch.setattr(SimulatedOperations, "diagnose_stored_state", lambda _: diagnosis)
+    monkeypatch.setattr(StackOperations, "diagnose_stored_state", lambda _: diagnosis)
     printed = repair(world)
     assert printed.index("undelete state.json") < printed.index("disarm the alarm NOSPACE")
 
@@ -343,12 +345,11 @@ def test_restore_saves_a_working_cluster_whose_instances_have_no_agent(
         "_find_machine",
         lambda identity: None if identity == old_machine.identity else find_machine(identity),
     )
-    operations = SimulatedOperations(world)
-    assert Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False) == LostMembers(
-        is_whole_cluster=True
-    )
-    assert "The cluster works, but no agent answers on etcd-1" in operations.output.getvalue()
-    assert len(world.files[world.bucket.snapshots[-1].rpartition("/")[2]].writes) == 2
+    terminal, saved_writes = Terminal(), list[int]()
+    world.call_after_change("snapshot etcd-1", lambda: saved_writes.append(count_writes(world)))
+    assert restore_without_replacements(world, terminal=terminal) == LostMembers(is_whole_cluster=True)
+    assert "The cluster works, but no agent answers on etcd-1" in terminal.output
+    assert (saved_writes, "/last-" in world.bucket.snapshots[-1]) == ([2], True)
 
 
 def test_repair_does_not_discard_a_running_member_of_release_0_2(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -387,9 +388,7 @@ def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*
         return "a last snapshot keeps each write" in prompt
 
     with pytest.raises(CommandError, match="cannot take the last snapshot"):
-        Recovery(SimulatedOperations(world, answer)).restore_snapshot(
-            world.bucket.snapshots[0], dry_run=False
-        )
+        run_command(world, f"restore {world.bucket.snapshots[0]}", create_terminal(answer))
     repair(world)
     assert count_writes(world) == 3
 
@@ -423,15 +422,12 @@ def test_one_unwritable_disk_does_not_block_a_recovery(
     monkeypatch.setattr(world, "_build_status", report_disk)
     monkeypatch.setattr(world, "send_command", refuse_stop)
     world.synchronize()
-    recovery = Recovery(SimulatedOperations(world))
     if command == "repair":
-        assert recovery.recover_quorum(parse_report({"recovering": True})) == LostMembers(
-            ("etcd-1", "etcd-2")
-        )
+        with open_operations(world) as operations:
+            lost_members = Recovery(operations).recover_quorum(parse_report({"recovering": True}))
     else:
-        assert recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False) == LostMembers(
-            ("etcd-1", "etcd-2")
-        )
+        lost_members = restore_without_replacements(world)
+    assert lost_members == LostMembers(("etcd-1", "etcd-2"))
     assert (host.is_powered, count_writes(world)) == (False, 2 if command == "repair" else 1)
 
 
@@ -477,14 +473,11 @@ def test_repair_does_not_wait_for_members_that_cannot_start(
     host.database = replace(host.database, is_damaged=True)
     world.synchronize()
     report_on_all_instances(monkeypatch, world, **evidence)
-    operations, started_at = (
-        SimulatedOperations(world, lambda prompt: "quorum is unknown" in prompt),
-        world.clock.now,
-    )
+    terminal, started_at = create_terminal(lambda prompt: "quorum is unknown" in prompt), world.clock.now
     with pytest.raises(CommandError, match="nothing was changed"):
-        RepairWorkflow(operations).run()
+        run_command(world, "repair", terminal)
     assert (world.clock.now - started_at >= QUORUM_TIMEOUT_SECONDS) == waits
-    assert ("etcd cannot start on etcd-1" in operations.output.getvalue()) != waits
+    assert ("etcd cannot start on etcd-1" in terminal.output) != waits
 
 
 @pytest.mark.parametrize("option", ["give_up", "abandon"])
@@ -497,17 +490,17 @@ def test_list_of_members_may_have_spaces_and_may_be_repeated(option: str) -> Non
 @pytest.mark.parametrize(
     ("database_megabytes", "snapshot_megabytes", "options", "estimate"),
     [
-        (1, 1, {}, "20 seconds"),
-        (100, 1, {}, "30 seconds"),  # Seven of them are etcd's wait for open watches.
-        (1000, 1, {}, "60 seconds"),
-        (1, 1000, {}, "20 seconds"),  # The snapshot is unpacked while etcd still serves.
-        (2000, 2000, {}, "90 seconds"),
-        (5000, 2000, {}, "5 minutes"),
-        (1, 1, {"leases": "keep"}, "50 seconds"),  # etcd stays down until Patroni has demoted its primary.
+        (1, 1, "", "20 seconds"),
+        (100, 1, "", "30 seconds"),  # Seven of them are etcd's wait for open watches.
+        (1000, 1, "", "60 seconds"),
+        (1, 1000, "", "20 seconds"),  # The snapshot is unpacked while etcd still serves.
+        (2000, 2000, "", "90 seconds"),
+        (5000, 2000, "", "5 minutes"),
+        (1, 1, "--leases keep", "50 seconds"),  # etcd stays down until Patroni has demoted its primary.
     ],
 )
 def test_confirmation_of_a_restore_estimates_the_downtime_from_the_data(
-    database_megabytes: int, snapshot_megabytes: int, options: dict[str, Any], estimate: str
+    database_megabytes: int, snapshot_megabytes: int, options: str, estimate: str
 ) -> None:
     world = create_stack(3)
     for host in world.hosts.values():
@@ -515,9 +508,7 @@ def test_confirmation_of_a_restore_estimates_the_downtime_from_the_data(
     uri = world.take_snapshot()
     world.etcd.size, world.etcd.patroni_prefixes = database_megabytes * 10**6, ("/service/orders/",)
     world.bucket.restorations[uri] = replace(world.bucket.restorations[uri], size=snapshot_megabytes * 10**6)
-    operations = SimulatedOperations(world)
-    Recovery(operations, **options).restore_snapshot(uri, dry_run=True)
-    assert f"does not answer for an estimated {estimate}:" in operations.output.getvalue()
+    assert f"does not answer for an estimated {estimate}:" in restore(world, f"--dry-run {options}", uri)
 
 
 @pytest.mark.parametrize("preview", [None, RecoveryPreview()])
@@ -535,11 +526,8 @@ ORDERS = ("/service/orders/",)
 
 def test_restore_names_the_live_patroni_cluster_before_it_asks_and_at_its_end() -> None:
     world = create_stack(1)
-    world.etcd.patroni_prefixes, uri = ORDERS, world.bucket.snapshots[0]
-    operations = SimulatedOperations(world)
-    recovery = Recovery(operations)
-    recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
-    question, _, result = operations.output.getvalue().partition("are paused, and may be read-only")
+    world.etcd.patroni_prefixes = ORDERS
+    question, _, result = restore(world).partition("are paused, and may be read-only")
     assert "/service/orders/ will be paused" in question
     assert "Power off each node that you cannot reach" in question
     assert "patronictl resume orders" in result
@@ -564,10 +552,11 @@ def test_restore_of_data_with_users_says_twice_which_clients_to_restart() -> Non
     world = create_stack(1, Tls="on")
     uri = world.bucket.snapshots[0]
     world.bucket.restorations[uri] = replace(world.bucket.restorations[uri], admins=("etcd-resize",))
-    operations = SimulatedOperations(world)
-    recovery, advice = Recovery(operations), "Restart every client that logs in with a password"
-    lost_members = recovery.restore_snapshot(uri, dry_run=False)
-    assert operations.output.getvalue().count(advice) == 1
-    assert "The users could not be compared" in operations.output.getvalue()
-    recovery.replace_lost_members(lost_members)
-    assert operations.output.getvalue().splitlines()[-1].startswith(advice)
+    terminal, advice = Terminal(), "Restart every client that logs in with a password"
+    with open_operations(world, terminal) as operations:
+        recovery = Recovery(operations)
+        lost_members = recovery.restore_snapshot(uri, dry_run=False)
+        assert terminal.output.count(advice) == 1
+        assert "The users could not be compared" in terminal.output
+        recovery.replace_lost_members(lost_members)
+    assert terminal.output.splitlines()[-1].startswith(advice)

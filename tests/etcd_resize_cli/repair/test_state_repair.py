@@ -111,10 +111,9 @@ def test_settings_are_rebuilt_from_template_and_stack_parameters() -> None:
 
 def test_rebuilt_settings_omit_the_defaults_that_the_function_omits() -> None:
     """Otherwise, the function would not recognize a rollback to these settings."""
-    image = {"RootDeviceName": "/dev/xvda", "Architecture": "arm64"}
     stored_state = Mock(_cluster=Mock(settings_properties=build_deployed_template().evaluate_settings()))
     stored_state._stack = Mock(id=events.STACK_ID, outputs={"EtcdVersion": "3.6.17"})
-    stored_state._account.client("ec2").describe_images.return_value = {"Images": [image]}
+    stored_state._account = FakeAccount().connect()
     stored_state._download_base_user_data.return_value = ()
     StateWriter.rebuild_and_write_settings(stored_state)
     written = dict(stored_state._objects.write_json.call_args.args[1]["properties"])
@@ -243,7 +242,10 @@ def test_failure_to_delete_an_untrusted_authority_is_not_called_an_undeletion(
 )
 def test_temporary_objects_of_a_restore_are_not_undeleted(key: str, *, is_undeleted: bool) -> None:
     stack = Stack("restore", "arn", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
-    assert StateBucket(Mock(), stack).should_undelete(ObjectHistory(key, is_deleted=True)) == is_undeleted
+    assert (
+        StateBucket(FakeAccount().connect(), stack).should_undelete(ObjectHistory(key, is_deleted=True))
+        == is_undeleted
+    )
 
 
 @pytest.mark.parametrize("folder", [log_keys.REQUESTED_LOG_FOLDER, log_keys.SAVED_LOG_FOLDER])

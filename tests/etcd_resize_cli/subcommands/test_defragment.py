@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import io
-from contextlib import suppress
-from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.model.report import HealthReport
-from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands import defragment
+from tests.support.account.clusters import add_maintenance_function, create_account
 
 
 @pytest.mark.parametrize(
@@ -28,11 +23,8 @@ from etcd_resize_cli.subcommands import defragment
 def test_compaction_needs_its_option_and_a_confirmation(
     options: str, answer: str, actions: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    invoke = Mock(return_value={})
-    monkeypatch.setattr(defragment, "get_cluster_stack", Mock())
-    monkeypatch.setattr(defragment, "fetch_health_report", lambda *_: HealthReport())
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
+    account = create_account("etcd")
+    events = add_maintenance_function(account, {})
     monkeypatch.setattr("sys.stdin", io.StringIO(answer))
-    with suppress(CommandError):
-        defragment.run(Mock(), "etcd", build_parser().parse_args(["defragment", *options.split()]))
-    assert [call.args[-1]["action"] for call in invoke.call_args_list] == actions
+    assert account.run_command("defragment", *options.split()) == (0 if actions else 1)
+    assert [event["action"] for event in events] == actions

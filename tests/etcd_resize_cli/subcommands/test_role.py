@@ -7,10 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.deployment import preflight, role_stacks
-from etcd_resize_cli.subcommands import role as role_command
+from tests.support.account.fake_account import FakeAccount
 
 ROLE = roles.ServiceRole("arn:role", "arn:boundary", 1, "arn:roles")
 
@@ -23,7 +22,7 @@ def test_options_for_sam_are_explained_only_at_a_terminal(
     monkeypatch.setattr(role_stacks, "create_or_update_role", lambda *_: ROLE)
     monkeypatch.setattr(preflight, "collect_preflight_warnings", lambda *_: [])
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
-    role_command.run(Mock(), "etcd", build_parser().parse_args(["role"]))
+    assert FakeAccount().run_command("role") == 0
     printed = capsys.readouterr()
     assert (printed.out, "is ready" in printed.err) == ("--role-arn arn:role\n", is_terminal)
 
@@ -32,5 +31,5 @@ def test_deletion_is_confirmed_on_standard_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(role_stacks, "delete_role", Mock())
-    role_command.run(Mock(), "etcd", build_parser().parse_args(["role", "--delete"]))
+    assert FakeAccount().run_command("role", "--delete") == 0
     assert capsys.readouterr() == ("", f"The service role {roles.ROLE_NAME} is deleted.\n")

@@ -6,44 +6,30 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.model.report import HealthReport, ReportedMember
-from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands import snapshot
+from etcd_resize.errors import Refused
+from tests.support.account.clusters import REPORT, add_maintenance_function, create_account
 
 URI = "s3://bucket/etcd/snapshots/1.db"
+V2_REPORT = REPORT | {"members": [member | {"serves_v2": True} for member in REPORT["members"]]}
 
 
 @pytest.mark.parametrize(
     ("report", "warns"),
-    [
-        (HealthReport(members=(ReportedMember(name="etcd-1", serves_v2=True),)), True),
-        (HealthReport(members=(ReportedMember(name="etcd-1", serves_v2=False),)), False),
-        (CommandError("the health function has failed"), False),
-    ],
+    [(V2_REPORT, True), (REPORT, False), (Refused("the health function has failed", ""), False)],
 )
-def test_warning_about_v2_keys_goes_to_standard_error(
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    report: HealthReport | CommandError,
-    *,
-    warns: bool,
-) -> None:
-    monkeypatch.setattr(snapshot, "get_cluster_stack", Mock())
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", lambda *_: {"Snapshot": URI})
-    monkeypatch.setattr(snapshot, "fetch_health_report", Mock(side_effect=[report]))
-    assert snapshot.run(Mock(), "etcd", build_parser().parse_args(["snapshot"])) == 0
-    output = capsys.readouterr()
-    assert (output.out, "lack the keys of the v2 API" in output.err) == (f"{URI}\n", warns)
+def test_warning_about_v2_keys_goes_to_standard_error(report: object, *, warns: bool) -> None:
+    account = create_account("etcd")
+    add_maintenance_function(account, {"Snapshot": URI})
+    account.lambda_.functions["etcd-etcd-health"] = Mock(side_effect=[report])
+    terminal = account.run("etcd-resize snapshot")
+    assert terminal.exit_status == 0
+    assert (terminal.stdout, "lack the keys of the v2 API" in terminal.stderr) == (f"{URI}\n", warns)
 
 
-def test_interrupted_snapshot_has_already_warned(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    report = HealthReport(members=(ReportedMember(name="etcd-1", serves_v2=True),))
-    monkeypatch.setattr(snapshot, "get_cluster_stack", Mock())
-    monkeypatch.setattr(snapshot, "fetch_health_report", Mock(return_value=report))
-    monkeypatch.setattr(snapshot, "send_request", Mock(side_effect=KeyboardInterrupt))
-    with pytest.raises(KeyboardInterrupt):
-        snapshot.run(Mock(), "etcd", build_parser().parse_args(["snapshot"]))
-    assert "lack the keys of the v2 API" in capsys.readouterr().err
+def test_interrupted_snapshot_has_already_warned() -> None:
+    account = create_account("etcd")
+    account.lambda_.functions["etcd-etcd-health"] = lambda _: V2_REPORT
+    account.lambda_.functions["etcd-etcd-upkeep"] = Mock(side_effect=KeyboardInterrupt)
+    warning, interruption, _ = account.run("etcd-resize snapshot").error.partition("interrupted")
+    assert interruption
+    assert "lack the keys of the v2 API" in warning

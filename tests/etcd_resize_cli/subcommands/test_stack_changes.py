@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
+import re
 from unittest.mock import Mock
 
-import pytest
-
-from etcd_resize.model.report import HealthReport
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands import stack_changes
-
-
-def list_warnings(monkeypatch: pytest.MonkeyPatch, outcome: HealthReport | CommandError) -> list[str]:
-    monkeypatch.setattr(stack_changes, "fetch_health_report", Mock(side_effect=[outcome]))
-    warnings: list[str] = []
-    stack_changes.check_no_data_is_discarded(Mock(announce=warnings.extend), Mock())
-    return warnings
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.fakes.lambda_limit import LambdaTimeout
+from tests.support.fakes.recovery_steps import create_stack
 
 
-def test_missing_health_report_is_announced_and_does_not_block_the_change(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    (warning,) = list_warnings(monkeypatch, CommandError("etcd-health failed: Task timed out"))
+def replace_member_and_list_warnings(account: FakeAccount) -> list[str]:
+    terminal = account.run("etcd-resize replace etcd-3")
+    assert (terminal.exit_status, len(account.list_requests("execute_change_set"))) == (0, 1), terminal.output
+    return re.findall(r"(?m)^Warning: (.*)", terminal.stderr)
+
+
+def test_missing_health_report_is_announced_and_does_not_block_the_change() -> None:
+    account = SimulatedCluster(create_stack(3)).account
+    account.lambda_.functions["etcd-etcd-health"] = Mock(side_effect=LambdaTimeout)
+    (warning,) = replace_member_and_list_warnings(account)
     assert warning.startswith("It is unknown whether a member that leaves has writes")
-    assert warning.endswith("etcd-health failed: Task timed out")
+    assert warning.endswith("etcd-health failed: Task timed out after 900.00 seconds")
 
 
-def test_report_without_a_diverged_member_causes_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert list_warnings(monkeypatch, HealthReport(divergences=())) == []
+def test_report_without_a_diverged_member_causes_no_warning() -> None:
+    assert replace_member_and_list_warnings(SimulatedCluster(create_stack(3)).account) == []

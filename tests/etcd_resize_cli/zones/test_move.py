@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
 from itertools import combinations, product
-from unittest import mock
 
 import pytest
 from rich.console import Console
 
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.stacks import get_stack
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
 from etcd_resize_cli.diagnosis.zones.survey import parse_subnet
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones.move import plan_move, prepare_move
+from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.zone_layouts import build_layout
 
 PUBLIC_C = Subnet("public-c", "c", is_public=True, route_table="public", needs_s3_endpoint=True)
@@ -180,19 +179,16 @@ def test_a_move_cancels_only_the_automatic_replacement_of_the_same_member(
     monkeypatch.setattr(
         "etcd_resize_cli.diagnosis.zones.survey.describe_layout", lambda *_: build_layout("a,b,c")
     )
-    account = mock.Mock()
-    client = account.client.return_value
-    start: dict[str, object] = {
-        "StackId": "id",
-        "PhysicalResourceId": "id",
-        "ResourceStatus": "UPDATE_IN_PROGRESS",
-    }
-    start |= {"Timestamp": datetime(2026, 1, 1, tzinfo=UTC)}
-    client.get_paginator().paginate.return_value = [{"StackEvents": [{**start, "ClientRequestToken": token}]}]
-    client.describe_stacks.return_value = {
-        "Stacks": [{"StackName": "etcd", "StackId": "id", "StackStatus": "UPDATE_ROLLBACK_COMPLETE"}]
-    }
-    stack, _ = prepare_move(
-        account, Stack("etcd", "id", status, {}, {}), members, [], "c", Console(quiet=True), dry_run=dry_run
+    account = FakeAccount()
+    record = account.cloudformation.add_stack()
+    record.set_status("UPDATE_IN_PROGRESS")
+    record.events[0]["ClientRequestToken"], record.status = token, status
+    with account.replace_edges():
+        stack = get_stack(account.connect(), "etcd")
+        stack, _ = prepare_move(
+            account.connect(), stack, members, [], "c", Console(quiet=True), dry_run=dry_run
+        )
+    assert (bool(account.list_requests("cancel_update_stack")), stack.is_changing) == (
+        is_cancelled,
+        not is_cancelled,
     )
-    assert (client.cancel_update_stack.called, stack.is_changing) == (is_cancelled, not is_cancelled)

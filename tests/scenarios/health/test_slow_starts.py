@@ -15,11 +15,18 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.resources.last_snapshot import POLL_INTERVAL_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
-from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes.durations import GIB, PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import count_writes, create_slow_stack, get_host, get_instance, repair
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.recovery_steps import (
+    count_writes,
+    create_slow_stack,
+    get_host,
+    get_instance,
+    observe_cluster,
+    repair,
+    run_command,
+)
+from tests.support.fakes.simulated_recovery import SimulatedStack
 
 SLOW = replace(PROFILES["2GiB-tight"].select_steps(), start=400, quota_bytes=4 * GIB)
 """The allowance for its 1.9 GiB is 455 seconds."""
@@ -36,7 +43,7 @@ def create_stack_with_starts(durations: Durations, *numbers: int, size: int = 3)
 
 
 def judge(world: SimulatedStack) -> ClusterVerdict:
-    return judge_cluster(SimulatedOperations(world).observe_cluster())
+    return judge_cluster(observe_cluster(world))
 
 
 def run_healing(world: SimulatedStack, minutes: int) -> dict[str, int]:
@@ -161,8 +168,8 @@ def test_repair_does_not_wait_for_members_that_the_user_gives_up() -> None:
 
 def test_dry_run_of_repair_plans_no_restart_of_starting_members() -> None:
     world = create_stack_with_starts(SLOW, 1, 2)
-    steps = RepairWorkflow(SimulatedOperations(world)).describe_next_steps()
-    assert next(steps) == "- wait for the start of etcd-1, etcd-2"
+    steps = run_command(world, "repair --dry-run").stdout.splitlines()
+    assert steps[0] == "- wait for the start of etcd-1, etcd-2"
 
 
 @pytest.mark.parametrize("size", [1, 3])

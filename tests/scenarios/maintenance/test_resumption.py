@@ -12,10 +12,14 @@ from etcd_resize.maintenance.instance_protection import reconcile_protection_of_
 from etcd_resize.model.records import JOINING
 from etcd_resize.planning.changes import CLUSTER_EVENT_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.fakes.crashes import Killed
-from tests.support.fakes.recovery_steps import create_stack, get_instance, interrupt_restore
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.recovery_steps import (
+    create_stack,
+    get_instance,
+    interrupt_restore,
+    restore_without_replacements,
+)
+from tests.support.fakes.simulated_recovery import SimulatedStack
 
 
 @pytest.fixture
@@ -35,7 +39,7 @@ def is_protected_again(world: SimulatedStack, number: int = 1) -> bool:
 
 
 def restore(world: SimulatedStack) -> LostMembers:
-    return Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
+    return restore_without_replacements(world, world.take_snapshot())
 
 
 def crash_during_growth(world: SimulatedStack) -> None:

@@ -13,6 +13,7 @@ from etcd_resize.model.records import JOINING, RESUMING
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
+from tests.support.account.terminal import create_terminal
 from tests.support.fakes.crashes import Killed, take_over_stack_lock
 from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.recovery_steps import (
@@ -21,13 +22,11 @@ from tests.support.fakes.recovery_steps import (
     get_host,
     get_instance,
     interrupt_restore,
+    open_operations,
+    restore,
 )
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.simulated_recovery import SimulatedStack
 from tests.support.fakes.stack import FakeStack
-
-
-def restore(world: SimulatedStack, *, dry_run: bool = False) -> None:
-    Recovery(SimulatedOperations(world)).restore_snapshot(world.bucket.snapshots[0], dry_run=dry_run)
 
 
 def create_stack_whose_restore_is_undone() -> SimulatedStack:
@@ -41,7 +40,7 @@ def create_stack_whose_restore_is_undone() -> SimulatedStack:
 def test_dry_run_of_a_restore_changes_nothing() -> None:
     world = create_stack(3)
     state = world.state
-    restore(world, dry_run=True)
+    restore(world, "--dry-run")
     assert (world.state, world.etcd.history, count_writes(world)) == (state, [], 2)
 
 
@@ -85,11 +84,11 @@ def test_repair_does_not_fall_back_to_older_data_than_the_user_has_confirmed() -
         world.destroy(get_instance(world, 3))
         return True
 
-    operations = SimulatedOperations(world, lose_newest_member_and_confirm)
-    # An unfinished recovery makes the repair skip the restarts, which would bring the quorum back.
-    health = replace(operations.fetch_health_report(), recovering=True)
-    with pytest.raises(CommandError, match="is no longer there"):
-        Recovery(operations).recover_quorum(health)
+    with open_operations(world, create_terminal(lose_newest_member_and_confirm)) as operations:
+        # An unfinished recovery makes the repair skip the restarts, which would bring the quorum back.
+        health = replace(operations.fetch_health_report(), recovering=True)
+        with pytest.raises(CommandError, match="is no longer there"):
+            Recovery(operations).recover_quorum(health)
     assert not any(line.startswith("begin") for line in world.etcd.history)
 
 

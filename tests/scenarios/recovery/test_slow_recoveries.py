@@ -17,14 +17,22 @@ from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account.terminal import create_terminal
 from tests.support.fakes import restore_source
 from tests.support.fakes.crashes import Killed
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import count_writes, create_slow_stack, get_host, get_instance, repair
-from tests.support.fakes.simulated_recovery import Database, SimulatedOperations, SimulatedStack
+from tests.support.fakes.recovery_steps import (
+    count_writes,
+    create_slow_stack,
+    get_host,
+    get_instance,
+    observe_cluster,
+    repair,
+    restore,
+    run_command,
+)
+from tests.support.fakes.simulated_recovery import Database, SimulatedStack
 
 each_profile = pytest.mark.parametrize(
     ("profile", "size"),
@@ -37,13 +45,8 @@ def _poll_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcd_resize.engine.control_loop.MAX_BACKOFF_SECONDS", 10.0)
 
 
-def restore(world: SimulatedStack) -> None:
-    recovery = Recovery(SimulatedOperations(world))
-    recovery.replace_lost_members(recovery.restore_snapshot(world.bucket.snapshots[0], dry_run=False))
-
-
 def advise(world: SimulatedStack) -> str:
-    return choose_next_command(diagnose_problems(SimulatedOperations(world).observe_cluster()))
+    return choose_next_command(diagnose_problems(observe_cluster(world)))
 
 
 def count_steps(world: SimulatedStack, word: str) -> int:
@@ -183,11 +186,11 @@ def test_repair_whose_upload_takes_too_long_succeeds_with_the_advised_option() -
     world = create_slow_stack(3, replace(PROFILES["8GiB"].select_steps(), upload=700))
     for number in (2, 3):
         world.destroy(get_instance(world, number))
-    operations = SimulatedOperations(world, answer=lambda _: False)
+    terminal = create_terminal(lambda _: False)
     with pytest.raises(CommandError, match="nothing was changed"):
-        RepairWorkflow(operations).run()
-    assert "add --leases keep to a repair" in operations.output.getvalue()
-    assert RepairWorkflow(SimulatedOperations(world), leases="keep").run().is_complete
+        run_command(world, "repair", terminal)
+    assert "add --leases keep to a repair" in terminal.output
+    assert run_command(world, "repair --leases keep").exit_status == 0
     assert count_writes(world) == 2
 
 
@@ -224,7 +227,7 @@ def test_restore_whose_function_has_died_is_taken_over_after_a_minute(
         raise KeyboardInterrupt
 
     call_after(world, 100, kill_function)
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(CommandError, match="interrupted"):
         restore(world)
     world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
     assert advise(world) == "etcd-resize repair"

@@ -18,19 +18,19 @@ from etcd_resize.planning.recovery.staging import FREE_SPACE_MARGIN_BYTES, REVIS
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.fakes.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
     get_instance,
     interrupt_restore,
+    recover_without_replacements,
     repair,
+    restore_without_replacements,
 )
 from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     MEMORY_FAULT_OUTPUT,
-    SimulatedOperations,
     SimulatedStack,
 )
 
@@ -46,7 +46,7 @@ def create_staging_stack(size: int) -> SimulatedStack:
 
 def restore(world: SimulatedStack) -> LostMembers:
     """Restore the snapshot that has only the first write, and return the members that must be replaced."""
-    return Recovery(SimulatedOperations(world)).restore_snapshot(world.bucket.snapshots[0], dry_run=False)
+    return restore_without_replacements(world)
 
 
 def list_steps(world: SimulatedStack, *verbs: str) -> list[str]:
@@ -323,11 +323,10 @@ def test_update_that_begins_during_the_confirmation_keeps_the_lock() -> None:
 
 
 def test_update_that_hangs_blocks_neither_a_repair_nor_the_restore_of_a_cluster_that_is_down() -> None:
-    for recover in (repair, restore):
+    for recover in (recover_without_replacements, restore):
         world = create_staging_stack(3)
         for number in (1, 2):
             world.destroy(get_instance(world, number))
         begin_update_without_new_settings(world)
-        with suppress(CommandError):  # The lost members cannot be replaced during the update.
-            recover(world)
+        recover(world)
         assert world.state.recovery.number == 1

@@ -31,14 +31,12 @@ from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
-from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
+from etcd_resize_cli.repair.workflow import RepairOutcome
 from tests.support.account import advice
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.terminal import Terminal
+from tests.support.account.terminal import create_terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes import epilogue
 from tests.support.fakes.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances, pass_days
@@ -51,7 +49,6 @@ from tests.support.fakes.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
     MEMORY_FAULT_OUTPUT,
-    SimulatedOperations,
     SimulatedStack,
     build_member_stack,
 )
@@ -250,22 +247,20 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         self, outage: Outage, interruption: Interruption, *, deletes_alarm: bool, gives_up: bool
     ) -> None:
         self.cause_outage(outage, deletes_alarm=deletes_alarm)
-        error = self.run_command("repair", self.repair, interruption)
+        error = self.run_command("etcd-resize repair", interruption)
         if gives_up and (names := find_members_to_give_up(error)):
-            self.run_command(
-                "repair --give-up", lambda operations: self.repair(operations, names), interruption, names
-            )
+            self.run_command(f"etcd-resize repair --give-up {','.join(names)}", interruption)
 
     @rule(outage=OUTAGES)
     def cause_outage_and_fail_to_repair(self, outage: Outage) -> None:
         """Run a repair whose new instances cannot install etcd."""
         self.cause_outage(outage)
         with patch.object(self.world, "install_error", epilogue.INSTALL_ERROR):
-            self.run_command("repair", self.repair)
+            self.run_command("etcd-resize repair")
 
     @rule(interruption=INTERRUPTIONS, confirms=st.booleans())
     def repair_and_maybe_decline(self, interruption: Interruption, *, confirms: bool) -> None:
-        self.run_command("repair", self.repair, interruption, confirms=confirms)
+        self.run_command("etcd-resize repair", interruption, confirms=confirms)
 
     @rule(interruption=INTERRUPTIONS, index=st.integers(0, 3), can_stage=st.sampled_from((True, True, False)))
     def restore_snapshot(self, interruption: Interruption, index: int, *, can_stage: bool = False) -> None:
@@ -273,40 +268,27 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             host.enable_staging()
         if not (uris := self.world.bucket.snapshots):
             return
-        self.run_command(
-            "restore", lambda operations: self.restore(operations, uris[index % len(uris)]), interruption
-        )
-
-    def repair(self, operations: SimulatedOperations, give_up: Collection[str] = ()) -> None:
-        if RepairWorkflow(operations, give_up=give_up).run().is_complete:
-            self.assert_revoked_clients_stay_out()
-
-    def restore(self, operations: SimulatedOperations, uri: str) -> None:
-        recovery = Recovery(operations)
-        recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
+        self.run_command(f"etcd-resize restore {uris[index % len(uris)]}", interruption)
 
     def run_command(
         self,
-        name: str,
-        command: Callable[[SimulatedOperations], object],
+        line: str,
         interruption: Interruption = None,
-        give_up: Collection[str] = (),
         *,
         confirms: bool = True,
+        account: FakeAccount | None = None,
     ) -> str:
-        """Run a command, and return its error message, or an empty string if it has succeeded."""
-        operations = SimulatedOperations(
-            self.world, lambda prompt: confirms and self.accept_prompt(prompt, give_up)
+        """Run a command line, and return its error message, if any. A given ``account`` remembers the command."""
+        account = account or DamagedCluster(self.world).account
+        terminal = create_terminal(
+            lambda prompt: confirms and self.accept_prompt(prompt, find_members_to_give_up(line))
         )
-        self.transcript.append(f"$ {name} {' '.join(give_up)}")
+        self.transcript.append(f"$ {line}")
         self.world.before_side_effect = (
             self.build_interruption(*interruption) if interruption else lambda: None
         )
-        error = ""
         try:
-            command(operations)
-        except CommandError as failure:
-            error = str(failure)
+            error = account.run(line, terminal).error
         except Killed:
             error = "killed"
             self.world.delete_obsolete_members(
@@ -318,7 +300,9 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             )
         finally:
             self.world.before_side_effect = lambda: None
-            self.transcript += [operations.output.getvalue(), error]
+            self.transcript.append(terminal.output)
+        if line.startswith("etcd-resize repair") and terminal.exit_status == 0:
+            self.assert_revoked_clients_stay_out()
         self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
         return error
 
@@ -452,7 +436,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
 
         def run_command(line: str) -> bool:
             nonlocal error
-            error = self.run_advised_command(account, line)
+            error = self.run_command(line, account=account)
             return not is_data_lost()
 
         advice.follow_advice(read_advice, run_command)
@@ -460,20 +444,6 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             "the repair does not name the expired snapshots"
         )
         return not is_data_lost()
-
-    def run_advised_command(self, account: FakeAccount, line: str) -> str:
-        """Run the whole command and confirm its questions. Return its error message, if any."""
-
-        def confirm(output: str) -> str:
-            self.accept_prompt(output.split("Type the name of the stack")[-2], find_members_to_give_up(line))
-            return "etcd"
-
-        terminal = account.run(line, Terminal(confirm))
-        self.transcript += [f"$ {line}", terminal.output]
-        if line.startswith("etcd-resize repair") and terminal.exit_status == 0:
-            self.assert_revoked_clients_stay_out()
-        self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
-        return terminal.error
 
 
 def find_members_to_give_up(error: str) -> list[str]:

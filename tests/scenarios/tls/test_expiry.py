@@ -21,12 +21,11 @@ from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
 from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.certificates import DAY_SECONDS, invoke_action, parse_certificate
-from tests.support.fakes.recovery_steps import create_stack, get_host
-from tests.support.fakes.simulated_recovery import SimulatedOperations, SimulatedStack
+from tests.support.fakes.recovery_steps import create_stack, get_host, open_operations, restore
+from tests.support.fakes.simulated_recovery import SimulatedStack
 
 START = 1_795_000_000.0
 
@@ -152,7 +151,7 @@ def test_restore_stops_no_member_after_the_ca_has_expired() -> None:
     world.clock.sleep(2 * DAY_SECONDS)
     assert check_health(world).problems[0].kind == "ca-expired"
     with pytest.raises(CommandError, match="the-certificate-authority-has-expired"):
-        Recovery(SimulatedOperations(world)).restore_snapshot(snapshot, dry_run=False)
+        restore(world, uri=snapshot)
     assert world.state == state
 
 
@@ -161,12 +160,13 @@ def test_expired_ca_leads_to_a_new_stack_and_repair_restarts_nothing() -> None:
     snapshot = world.take_snapshot()
     get_host(world, 1).is_firewalled = True  # The fake etcd does not verify certificates.
     world.clock.sleep(2 * DAY_SECONDS)
-    outcome = RepairWorkflow(SimulatedOperations(world)).run()
+    with open_operations(world) as operations:
+        outcome = RepairWorkflow(operations).run()
     assert outcome.situation
     assert (outcome.is_complete, outcome.has_acted) == (False, False)
-    (finding,) = diagnose_problems(outcome.situation)
+    (finding,) = diagnose_problems(replace(outcome.situation, own_snapshot=""))
     assert "No snapshot was found" in finding.remedy
-    findings = diagnose_problems(replace(outcome.situation, name="etcd", own_snapshot=snapshot))
+    findings = diagnose_problems(outcome.situation)
     assert choose_next_command(findings).startswith(f"etcd-resize restore {snapshot} ")
     assert choose_next_command(findings).endswith(" --stack etcd-2")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcd_resize.aws import PROVIDER_TAG
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.services import REGION
+from tests.support.account.services import REGION, Document
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import StackRecord
 
@@ -41,6 +41,13 @@ def add_cluster(account: FakeAccount, name: str = "etcd") -> StackRecord:
         REPORT | {"managed": [member | {"instance": instance_id} for member in REPORT["managed"]]}
     )
     return stack
+
+
+def add_maintenance_function(account: FakeAccount, response: Document) -> list[Document]:
+    """Give the cluster ``etcd`` a maintenance function with a fixed response, and return the list of its events."""
+    events: list[Document] = []
+    account.lambda_.functions["etcd-etcd-upkeep"] = lambda event: events.append(event) or response
+    return events
 
 
 def create_account(*names: str, region: str = REGION) -> FakeAccount:

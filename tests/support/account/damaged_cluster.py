@@ -50,6 +50,7 @@ class DamagedCluster(SimulatedCluster):
         self._added_ids = set()
 
     def _apply_parameters(self, changes: Mapping[str, str]) -> str:
+        self.world.before_side_effect()
         replaced = {
             name.replace("Member", "Replace"): "new" for name in self._added_ids & self._member_stacks.keys()
         }

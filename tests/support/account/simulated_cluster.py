@@ -9,6 +9,7 @@ from functools import partial
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.client_certificates import handle_client_certificate_request
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.replacement import AutomaticReplacement
@@ -32,6 +33,12 @@ FUNCTION_SUFFIXES = {
     "Provider": "resize",
 }
 """The end of each function's name, by logical ID."""
+PROVIDER_HANDLERS = {
+    "client": handle_client_certificate_request,
+    "isolate": handle_isolation_request,
+    "recover": handle_recovery_request,
+}
+"""The handlers of the provider function, by the key that holds their request."""
 
 
 class SimulatedCluster:
@@ -86,7 +93,9 @@ class SimulatedCluster:
             self._instances.refresh()
         elif self._instances.finish_starts():
             self.account.command_clock.waited_seconds = 0.0
-        if service == "cloudformation" and not self.stack.status.endswith("_IN_PROGRESS"):
+        if service == "cloudformation" and not (
+            self.stack.outputs and self.stack.status.endswith("_IN_PROGRESS")
+        ):
             self._refresh_stack()
 
     def _refresh_stack(self) -> None:
@@ -239,10 +248,9 @@ class SimulatedCluster:
                     return world.create_services().proxy.invoke(event, world.budget)
                 case "resize", {"renew": True}:
                     return renew_certificates_of_all_stacks(world.create_services())
-                case "resize", {"isolate": request}:
-                    return handle_isolation_request(world.create_services(), request, world.budget)
-                case "resize", {"recover": request}:
-                    return handle_recovery_request(world.create_services(), request, world.budget)
+                case "resize", _ if envelopes := event.keys() & PROVIDER_HANDLERS.keys():
+                    (envelope,) = envelopes
+                    return PROVIDER_HANDLERS[envelope](world.create_services(), event[envelope], world.budget)
         raise AssertionError(f"the simulated function {suffix} does not know the event {event}")
 
     def _check_health(self, event: Document) -> object:

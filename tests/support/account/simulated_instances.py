@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from etcd_resize.aws import PROVIDER_TAG
-from tests.support.account.services import REGION
+from tests.support.account.services import REGION, build_error
 from tests.support.account.services.ec2 import Ec2Service, InstanceRecord
 from tests.support.fakes import events
 from tests.support.fakes.cloudformation import get_entry_number
@@ -16,8 +16,11 @@ from tests.support.fakes.stack import FakeStack
 class _SimulatedInstance(InstanceRecord):
     id: str
     world: FakeStack = field(repr=False)
+    is_in_failed_zone: bool = False
 
     def set_state(self, state: str) -> None:
+        if self.is_in_failed_zone and state not in {self.state, "terminated"}:
+            raise build_error("InternalError", status=500)
         if state == "terminated" and not hasattr(self.world, "hosts"):
             self.world.terminate(self.id)
         elif state == "terminated":
@@ -71,7 +74,13 @@ class SimulatedInstances:
         for instance in self._instances.values():
             instance.refresh()
         for instance_id, host in hosts.items():
-            self._instances[instance_id].started_at = max(0.0, host.restarted_at)
+            instance = self._instances[instance_id]
+            instance.started_at, instance.is_in_failed_zone = (
+                max(0.0, host.restarted_at),
+                host.is_in_failed_zone,
+            )
+            if host.is_in_failed_zone:
+                self._ec2.impaired_zones.add(instance.details["Placement"]["AvailabilityZone"])
 
     def finish_starts(self) -> bool:
         """Boot the pending instances, and return whether there were any.

@@ -46,6 +46,13 @@ class Terminal:
             raise CommandFailedError(self.error)
 
 
+def create_terminal(accepts: Callable[[str], bool]) -> Terminal:
+    """Create a terminal whose user confirms a question if ``accepts`` returns True for the output since the last."""
+    return Terminal(
+        lambda output: "etcd" if accepts(output.split("Type the name of the stack")[-2]) else "no"
+    )
+
+
 class _Stream(io.TextIOBase):
     def __init__(self, terminal: Terminal, name: str) -> None:
         self._terminal, self._name = terminal, name
@@ -56,4 +63,6 @@ class _Stream(io.TextIOBase):
         return len(text)
 
     def readline(self, _size: int = -1) -> str:
-        return f"{self._terminal.answer(self._terminal.output)}\n"
+        answer = self._terminal.answer(self._terminal.output)
+        self._terminal.output += "\n"  # The terminal echoes the Enter key.
+        return f"{answer}\n"

@@ -134,6 +134,8 @@ class Scenario:
         self.slow_ids: set[int] = set()
         self.seconds_between_commands = 300.0
         world.resize(size or self.random.choice((1, 2, 3, 4, 5, 5)))
+        if tls:
+            invoke_action(world, "add", "orders")
         if durations:
             self.slow_down(durations)
         world.write()
@@ -298,6 +300,7 @@ class Scenario:
                 case ["defragment", "small" | "large" as size]:
                     with self.fragment_databases(400 * 10**6 if size == "large" else 10**6):
                         self.account.run("etcd-resize defragment", terminal)
+                # These two send only the request of a command, whose own checks would hide those of the function.
                 case ["adopt", name]:
                     ids = [member.id for member in world.etcd.members if member.name == name]
                     event = {"action": "remove-old-member", "members": ids}

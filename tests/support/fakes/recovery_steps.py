@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from etcd_resize.model.snapshots import StoredSnapshot
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support.account.advice import run_status
+from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.account.terminal import Terminal
 from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.durations import Durations
 from tests.support.fakes.simulated_recovery import (
     Host,
-    SimulatedOperations,
     SimulatedStack,
 )
 
@@ -53,12 +61,55 @@ def count_writes(world: SimulatedStack) -> int:
     return len(database.writes)
 
 
+def run_command(world: SimulatedStack, arguments: str, terminal: Terminal | None = None) -> Terminal:
+    """Run a subcommand, and raise its error message, if it prints one, as a CommandError."""
+    world.synchronize()
+    terminal = DamagedCluster(world).account.run(f"etcd-resize {arguments}", terminal)
+    if terminal.error:
+        raise CommandError(terminal.error)
+    return terminal
+
+
 def repair(world: SimulatedStack, give_up: Collection[str] = ()) -> str:
     """Run a repair with ``--yes``, assert that it exits with 0, and return its output."""
-    world.synchronize()
-    operations = SimulatedOperations(world)
-    assert RepairWorkflow(operations, give_up=give_up).run().is_complete
-    return operations.output.getvalue()
+    terminal = run_command(world, " --give-up ".join(("repair --yes", *give_up)))
+    assert terminal.exit_status == 0, terminal.output
+    return terminal.output
+
+
+def restore(world: SimulatedStack, options: str = "--yes", uri: str = "") -> str:
+    """Restore a snapshot, by default the first, and return the output."""
+    return run_command(world, f"restore {uri or world.bucket.snapshots[0]} {options}").output
+
+
+def observe_cluster(world: SimulatedStack) -> Situation:
+    """Run ``status``, and return what it has observed."""
+    return run_status(DamagedCluster(world).account)[1].situation
+
+
+@contextmanager
+def open_operations(world: SimulatedStack, terminal: Terminal | None = None) -> Iterator[StackOperations]:
+    """Yield the product's operations on the fake account, for a test that must stop after one stage of a command."""
+    fake_account = DamagedCluster(world).account
+    with fake_account.replace_edges(), (terminal or Terminal()).attach():
+        account = fake_account.connect()
+        yield StackOperations(
+            account, get_cluster_stack(account, "etcd"), create_console(), needs_confirmation=True
+        )
+
+
+def restore_without_replacements(
+    world: SimulatedStack, uri: str = "", terminal: Terminal | None = None
+) -> LostMembers:
+    """Restore a snapshot, by default the first, and return the members that the command would replace next."""
+    with open_operations(world, terminal) as operations:
+        return Recovery(operations).restore_snapshot(uri or world.bucket.snapshots[0], dry_run=False)
+
+
+def recover_without_replacements(world: SimulatedStack) -> LostMembers:
+    """Recover the quorum, and return the members that the command would replace next."""
+    with open_operations(world) as operations:
+        return Recovery(operations).recover_quorum(operations.fetch_health_report())
 
 
 def interrupt_restore(world: SimulatedStack, phase: str) -> None:
@@ -71,6 +122,6 @@ def interrupt_restore(world: SimulatedStack, phase: str) -> None:
 
     world.before_side_effect = interrupt
     with pytest.raises(KeyboardInterrupt, match="etcd may be stopped"):
-        Recovery(SimulatedOperations(world)).restore_snapshot(world.take_snapshot(), dry_run=False)
+        restore_without_replacements(world, world.take_snapshot())
     world.before_side_effect = lambda: None
     world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)

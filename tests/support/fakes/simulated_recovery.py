@@ -1,19 +1,15 @@
-"""Run the real code of ``etcd-resize repair`` and ``restore`` against a stack that is simulated in memory.
+"""Simulate the data and the instances of a stack in memory, for the tests of ``repair`` and ``restore``.
 
 ``SimulatedStack`` adds to ``FakeStack`` what a recovery can get wrong: which writes each disk holds, which cluster a
-disk belongs to, and instances that are stopped, silent or full. ``SimulatedOperations`` lets a test run a single
-stage of a recovery, without the rest of the command.
+disk belongs to, and instances that are stopped, silent or full.
 """
 
 from __future__ import annotations
 
-import io
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
-
-from rich.console import Console
 
 from etcd_resize.errors import Retryable
 from etcd_resize.model.instance_status import (
@@ -24,28 +20,14 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
     StagingResult,
 )
-from etcd_resize.model.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
-from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning.recovery.plans import parse_snapshot_time
-from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.instances import InstanceControl
-from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.state_repair import StateDiagnosis
-from tests.support.account.simulated_cluster import SimulatedCluster
+from etcd_resize_cli.cloud.resource_inventory import StackResource
 from tests.support.fakes import events
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.cloudformation import get_entry_instance, get_entry_name, get_entry_number
+from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.recovery_stacks import take_fake_snapshot
 from tests.support.fakes.stack import FakeMachine, FakeStack
 
@@ -53,7 +35,6 @@ DAMAGED_DATA_OUTPUT = "cannot restore data: panic: freepages: failed to get all 
 """What the agent reports if etcdutl finds a zeroed page in the database."""
 MEMORY_FAULT_OUTPUT = "cannot restore data: fatal error: fault"
 """What the agent reports if etcdutl cannot read a page, either because of damage or because of an I/O error."""
-FAILED_ZONE = "us-east-1b"
 DELETED_ALARM = StackResource("watch", "QuorumAlarm", "AWS::CloudWatch::Alarm", "etcd-Watch-QuorumAlarm")
 
 
@@ -133,7 +114,7 @@ class SimulatedStack(FakeStack):
     deleted_resources: list[StackResource] = field(default_factory=list)
     damaged_data_output: str = DAMAGED_DATA_OUTPUT
     before_side_effect: Callable[[], None] = lambda: None
-    """A hook that runs before each command to an instance, and before each write of the stored state."""
+    """A hook that runs before each command to an instance, each write of the stored state, and a command's update."""
     during_staging: Callable[[], object] = lambda: None
 
     def __post_init__(self) -> None:
@@ -358,163 +339,6 @@ class SimulatedStack(FakeStack):
             self.former_clusters |= {old_id: old_voters} if old_id else {}
             host.database = Database(self.etcd.cluster_id, source.revision + bump, source.writes)
             host.has_crashed, machine.revision = False, host.database.revision
-
-
-class SimulatedInstanceControl(InstanceControl):
-    """EC2 and the agents of a simulated stack."""
-
-    def __init__(self, world: SimulatedStack) -> None:
-        self._world = world
-
-    def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
-        terminated = [
-            MemberInstance(member.name, member.address, member.instance, TERMINATED)
-            for member in managed
-            if member.instance not in self._world.hosts
-        ]
-        return terminated + [
-            MemberInstance(
-                host.name,
-                host.machine.identity.address,
-                instance,
-                "running" if host.is_powered else "stopped",
-                self._world.clock.now - host.restarted_at,
-                zone=FAILED_ZONE if host.is_in_failed_zone else "",
-            )
-            for instance, host in self._world.hosts.items()
-        ]
-
-    def list_foreign_instances(self, managed: Collection[StoredMember]) -> list[MemberInstance]:
-        return []
-
-    def read_statuses(self, instances: Collection[MemberInstance]) -> dict[MemberInstance, InstanceStatus]:
-        identities = {
-            instance: Identity("etcd", instance.member, instance.address, self._world.tls)
-            for instance in instances
-        }
-        statuses = self._world.get_statuses(identities.values())
-        return {instance: statuses[identity] for instance, identity in identities.items()}
-
-    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
-        self.stop(instances)
-        return self._set_power(instances, is_powered=True)
-
-    def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
-        return self._set_power(instances, is_powered=False)
-
-    def _set_power(self, instances: Collection[MemberInstance], *, is_powered: bool) -> list[MemberInstance]:
-        failed = [instance for instance in instances if self._world.hosts[instance.id].is_in_failed_zone]
-        for instance in instances:
-            if instance not in failed:
-                self._world.set_power(instance.id, is_powered=is_powered)
-        return failed
-
-    def wait_for_terminations(self) -> list[MemberInstance]:
-        return []
-
-    def permit_automatic_stop(self, instances: Collection[MemberInstance]) -> None:
-        """Do nothing, because the simulated functions need no permissions."""
-
-
-class SimulatedOperations(StackOperations):
-    """The operations of one command on a fake stack. ``answer`` sees each prompt, and may decline it.
-
-    To run a whole command, use ``SimulatedCluster``.
-    """
-
-    def __init__(self, world: SimulatedStack, answer: Callable[[str], bool] = lambda _: True) -> None:
-        self._world, self._answer, self.output = world, answer, io.StringIO()
-        parameters = {
-            "AutomaticReplacement": "",
-            "ClusterName": "etcd",
-            "ClusterSize": str(len(world.member_entries)),
-        }
-        super().__init__(
-            SimulatedCluster(world).account.connect(),
-            Stack("etcd", events.STACK_ID, "UPDATE_COMPLETE", parameters, {"SnapshotsBucket": "bucket"}),
-            Console(file=self.output, soft_wrap=True, markup=False, highlight=False),
-            needs_confirmation=False,
-        )
-        self.instances = SimulatedInstanceControl(world)
-
-    def print_and_confirm(self, lines: Iterable[str]) -> None:
-        self.console.print(prompt := "\n".join(lines))
-        if not self._answer(prompt):
-            raise CommandError("nothing was changed")
-
-    def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, description: str) -> bool:
-        if not condition():
-            self._world.clock.sleep(timeout_seconds)
-        return condition()
-
-    def observe_cluster(self) -> Situation:
-        report = self.fetch_health_report()
-        problems = self.take_inventory().list_problems(self.stack.status)
-        return Situation(
-            report,
-            self.instances.list_instances(report.managed),
-            parameters=self.stack.parameters,
-            resource_problems=problems,
-            failed_zones=[FAILED_ZONE],
-        )
-
-    def diagnose_stored_state(self) -> StateDiagnosis:
-        return StateDiagnosis(())
-
-    def read_state(self) -> State:
-        return self._world.stack().state
-
-    def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
-        return send_request(self.account, self.stack, request)
-
-    def describe_snapshot(self, uri: str) -> str:
-        return f"  {parse_snapshot_time(uri):.0f}  {uri}"
-
-    def copy_snapshot_for_restore(self, uri: str) -> str:
-        bucket, copy = self._world.bucket, f"s3://bucket/etcd/restore/{uri.rpartition('/')[2]}"
-        bucket.restorations[copy] = replace(bucket.restorations[uri], uri=copy)
-        if uri in bucket.surveys:
-            bucket.surveys[copy] = bucket.surveys[uri]
-        return copy
-
-    def explain_blocked_replacement(self, lost_members: LostMembers) -> str:
-        is_blocked = any(host.is_in_failed_zone for host in self._world.hosts.values())
-        return f"{', '.join(lost_members.names) or 'all'} cannot be replaced now" if is_blocked else ""
-
-    def take_inventory(self) -> Inventory:
-        return Inventory(missing=tuple(self._world.deleted_resources))
-
-    def take_last_snapshot(self) -> None:
-        self._world.take_snapshot()
-
-    def update_stack(self, lost_members: LostMembers, *, postpone_member_stacks: bool = False) -> None:
-        """Update the stack as CloudFormation would. An update with a new member stack needs a quorum."""
-        world = self._world
-        world.before_side_effect()
-        if unknown := {*lost_members.names} - {*map(get_entry_name, world.member_entries)}:
-            raise CommandError(f"there is no member {', '.join(sorted(unknown))}")
-        postponed = [
-            resource
-            for resource in world.deleted_resources
-            if postpone_member_stacks and resource.is_member_stack
-        ]
-        numbers = {
-            get_entry_number(entry)
-            for entry in world.member_entries
-            if lost_members.is_whole_cluster
-            or get_entry_name(entry) in lost_members.names
-            or build_member_stack(get_entry_number(entry)) in {*world.deleted_resources} - {*postponed}
-        }
-        if numbers:
-            markers = world.stack().stored_settings.markers
-            parameters = build_replacement_parameter(
-                world.settings, markers, () if lost_members.is_whole_cluster else sorted(numbers)
-            )
-            parameters |= {f"Replace{number}": "new" for number in numbers}
-            deployment = world.deploy(len(world.member_entries), **parameters)
-            if not deployment.ok:
-                raise CommandError(deployment.reason)
-        world.deleted_resources = postponed
 
 
 def build_member_stack(number: int) -> StackResource:

@@ -24,16 +24,14 @@ from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.job_logs import fetch_job_failures
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.checks.jobs import list_jobs_to_check
-from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.repair.operations import StackOperations
 from tests.support.account.clusters import REPORT, create_account
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.recovery_steps import create_stack, get_instance
-from tests.support.fakes.simulated_recovery import SimulatedOperations
+from tests.support.fakes.recovery_steps import create_stack, get_instance, repair, run_command
 from tests.support.fakes.situations import parse_situation
 
 HANDLERS = {"health": health, "upkeep": maintenance, "resize": provider, "check": snapshot_check}
@@ -256,20 +254,17 @@ def test_silent_health_check_is_a_warning() -> None:
 def test_repair_retries_a_failed_renewal_without_an_alarm_but_recovers_the_quorum_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    class OperationsAfterFailedRenewal(SimulatedOperations):
-        def observe_cluster(self) -> Situation:
-            return replace(
-                super().observe_cluster(), job_failures={Job.RENEWAL: JobFailure(0, 0, UNFINISHED_RUN)}
-            )
-
+    observe, failures = StackOperations.observe_cluster, {Job.RENEWAL: JobFailure(0, 0, UNFINISHED_RUN)}
+    monkeypatch.setattr(
+        StackOperations, "observe_cluster", lambda self: replace(observe(self), job_failures=failures)
+    )
     renew = Mock(side_effect=Refused("kms:Decrypt is denied", ""))
     monkeypatch.setattr("tests.support.account.simulated_cluster.renew_certificates_of_all_stacks", renew)
     world = create_stack(3)
     for number in (1, 2):
         world.destroy(get_instance(world, number))
-    world.synchronize()
-    assert RepairWorkflow(OperationsAfterFailedRenewal(world)).run().is_complete
-    workflow = RepairWorkflow(OperationsAfterFailedRenewal(world))
-    assert [*workflow.describe_next_steps()] == ["- retry the failed renewal of the certificates"]
+    repair(world)
+    *steps, _ = run_command(world, "repair --dry-run").stdout.splitlines()
+    assert steps == ["- retry the failed renewal of the certificates"]
     with pytest.raises(CommandError, match="kms:Decrypt"):
-        workflow.run()
+        repair(world)

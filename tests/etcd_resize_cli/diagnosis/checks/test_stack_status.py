@@ -102,7 +102,7 @@ def test_refused_deletion_of_a_nested_stack_restores_the_protection_of_its_root_
 def test_deploy_names_the_command_that_lets_it_delete_a_protected_stack() -> None:
     stack = Stack("etcd", "arn:stack", "ROLLBACK_COMPLETE", {}, {}, has_termination_protection=True)
     with pytest.raises(CommandError, match=f"\n  {UNPROTECT}$"):
-        StackChanger(Mock(), "etcd", Mock())._delete_failed_stack(stack)
+        StackChanger(FakeAccount().connect(), "etcd", Mock())._delete_failed_stack(stack)
 
 
 @pytest.mark.parametrize("status", [status for status in STATUS_RULES if status.way_out])

@@ -140,6 +140,9 @@ class CloudFormationService:
         stack.details |= {name: request[name] for name in STACK_OPTIONS if name in request}
         stack.update(_resolve_parameters(stack, request))
 
+    def cancel_update_stack(self, request: Document) -> None:
+        self._get_stack(request, "UPDATE_IN_PROGRESS").roll_back()
+
     def rollback_stack(self, request: Document) -> None:
         self._get_stack(request, "UPDATE_FAILED").roll_back()
 

@@ -43,6 +43,8 @@ def _matches_filter(description: Document, name: str, values: list[str]) -> bool
             for interface in interfaces
             for entry in interface["PrivateIpAddresses"]
         )
+    if name == "tag-key":
+        return any(key in parse_tags(description) for key in values)
     if name.startswith("tag:"):
         tag = parse_tags(description).get(name.removeprefix("tag:"))
         return tag is not None and any(fnmatchcase(tag, pattern) for pattern in values)
