@@ -86,7 +86,7 @@ test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no
 
 .PHONY: test
 test: tools ## run the quick tests, with real etcd and real sam
-	$(TEST) -m "not ci and not long"
+	$(TEST) -m "not (ci or extended) and not long"
 
 # Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
 SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
@@ -142,10 +142,10 @@ help-all: ## list all targets in groups
 ##@ More tests
 
 .PHONY: test-ci
-test-ci: tools .tools/checks/stamp ## run one test of each kind that needs root, validators or another etcd, or is slow
+test-ci: tools .tools/checks/stamp ## run the other scenarios, and one test of each kind that needs root, validators or another etcd, or is slow
 	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
-	$(TEST) -m "ci and not long"
+	$(TEST) -m "(ci or extended) and not long"
 
 # Without stored durations, this algorithm of pytest-split deals the tests out in turn, so each shard gets some of each kind.
 SPLIT_OPTIONS = $(if $(SHARD),--splitting-algorithm least_duration --group $(subst /, --splits ,$(SHARD)))

@@ -46,6 +46,11 @@ FOLDERS_SLOWEST_FIRST = (
 """The test folders that run first, in order of decreasing duration."""
 SINGLE_WORKER_FOLDERS = ("playground", "artifact")
 """The folders whose tests share something that is slow to build. Each of these folders runs on one worker."""
+EXTENDED_TESTS = re.compile(
+    r"tests/(scenarios/(adoption|deletion|dns|health|maintenance|recovery|replacement|tls)|etcd_resize_cli/repair)/"
+)
+"""The large folders of scenarios that ``make test`` leaves to ``make test-ci``, so that a newcomer's first run is
+short. They have a mark of their own, because ``ci`` would also hide them from the coverage and the mutations."""
 SLOW_MARKERS = ("ci", "long", "integration", "stack", "artifact", "hypothesis")
 SLOW_TEST_TIMEOUT_SECONDS = 1800
 """The timeout of a test with one of ``SLOW_MARKERS``. It only ends a test that hangs, and leaves room for a busy
@@ -67,7 +72,9 @@ def _get_test_folder(node_id: str) -> str:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Give a slow test more time, unless it has a timeout of its own."""
+    """Mark the extended tests, and give a slow test more time, unless it has a timeout of its own."""
+    if EXTENDED_TESTS.match(item.nodeid):
+        item.add_marker(pytest.mark.extended)
     if any(map(item.get_closest_marker, SLOW_MARKERS)) and not item.get_closest_marker("timeout"):
         item.add_marker(pytest.mark.timeout(SLOW_TEST_TIMEOUT_SECONDS))
 

@@ -29,7 +29,7 @@ UNTESTED_COMMANDS = {
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
     "make test-properties": "it runs a part of make test-long",
-    "make test-unit": "it runs a part of make test",
+    "make test-unit": "it runs parts of make test and make test-ci",
     "sam deploy --express": "the playground has no express mode",
     "sam deploy --guided": "the pages only warn against it",
     "sam sync": "the pages only warn against it",
