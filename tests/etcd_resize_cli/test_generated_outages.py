@@ -185,6 +185,14 @@ def test_stale_lock_blocks_neither_a_recovery_nor_the_start_of_a_dead_member(fau
         assert scenario.check_status()[0].is_healthy
 
 
+def test_revocation_reaches_the_restarts_in_a_healthy_cluster() -> None:
+    """A refusal is a valid outcome of an outage, so this shows that the command can get further."""
+    command = "client revoke orders --disconnect"
+    with create_scenario(size=3, commands=[command]) as scenario:
+        scenario.run(command, confirms=False)
+        assert "Restarted etcd-" in scenario.transcript[-1]
+
+
 def test_stale_lock_does_not_block_the_restarts_of_a_repair_without_sight() -> None:
     with create_scenario(size=3) as scenario:
         world = scenario.world

@@ -43,7 +43,10 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
         shrink_and_verify(world, first)
         acknowledged = len(writer.ledger.acked_numbers)
     assert acknowledged > 1000
+    bucket = playground.get_outputs(world.stack)["SnapshotsBucket"]
     delete_and_verify(world, desk)
+    world.tear_down()
+    assert bucket not in [entry["Name"] for entry in playground.client("s3").list_buckets()["Buckets"]]
 
 
 # Test that a new member can receive its database over a very slow link.

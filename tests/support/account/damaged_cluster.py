@@ -25,6 +25,11 @@ class DamagedCluster(SimulatedCluster):
         self.stack.template = PROCESSED_TEMPLATE
         self._added_ids: set[str] = set()
         self.account.responses["update_stack"] = self._update_template
+        self.account.before_call = self._run_hook_before_update
+
+    def _run_hook_before_update(self, operation: str, _request: Document) -> None:
+        if operation in {"create_change_set", "update_stack"}:
+            self.world.before_side_effect()
 
     def _refresh_stack(self) -> None:
         super()._refresh_stack()
@@ -50,7 +55,6 @@ class DamagedCluster(SimulatedCluster):
         self._added_ids = set()
 
     def _apply_parameters(self, changes: Mapping[str, str]) -> str:
-        self.world.before_side_effect()
         replaced = {
             name.replace("Member", "Replace"): "new" for name in self._added_ids & self._member_stacks.keys()
         }
