@@ -142,7 +142,8 @@ def sort_by_name(machines: Iterable[Machine]) -> list[Machine]:
 def kill(machine: Machine) -> None:
     """Kill a machine as a power failure would. The machine stays down until it is started again."""
     write_desired_power_state(machine.folder, running=False)
-    send_signal(machine, signal.SIGKILL)
+    # The caller's view may be outdated, because the etcd of a joining member restarts every second.
+    send_signal(_read_machine(machine.folder) or machine, signal.SIGKILL)
 
 
 def pause(machine: Machine) -> None:
@@ -195,8 +196,7 @@ def kill_all(root: Path) -> list[Machine]:
     """
     running_machines = [machine for machine in read(root) if machine.pid is not None]
     for machine in running_machines:
-        write_desired_power_state(machine.folder, running=False)
-        send_signal(machine, signal.SIGKILL)
+        kill(machine)
     return running_machines
 
 

@@ -202,6 +202,8 @@ class SupervisedMachine:
         """Start the machine's main process, wait for it to exit, and return its exit status."""
         process = self._start_main_process()
         self.update_record(state="running", pid=process.pid, started=read_start_time(process.pid) or "")
+        if not machines.read_desired_power_state(self.folder)["running"]:
+            process.kill()  # The power was cut before anybody could know this process.
         status = process.wait()
         self._clean_up_after_exit()
         return status
