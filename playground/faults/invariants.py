@@ -11,11 +11,12 @@ from playground.faults.world import FaultWorld
 from playground.load.world import Record
 from playground.machines.machines import Machine
 
-MAX_UNSTARTED_SECONDS = 10.0
+MAX_UNSTARTED_SECONDS = 20.0
 """How long a learner may stay unstarted.
 
-Its etcd has 5 seconds to join. After that, the function gives up once etcd has exited three times, which takes 3
-seconds. The function then needs some time to remove the learner.
+Its etcd has 5 seconds to join, and the function gives up once it has exited three times. The invocations that start
+and remove the learner take several more seconds on a busy computer. The limit is still below the function's next
+timeout of 30 seconds. The scenarios on the fake clock check the exact time.
 """
 FINAL_STACK_STATUSES = (
     "CREATE_COMPLETE",

@@ -19,8 +19,7 @@ another certificate authority. In `stage`, a restore tells a member to stage the
 function has not yet checked that it still holds the lock. `at-add`, `at-promote` and `at-remove` lie between that check
 and the change. At `over`, an event for the resource Cluster has ended.
 
-Without control files, the function must behave as usual, except that it waits only HEALTH_TIMEOUT_SECONDS for
-unhealthy members.
+Without control files, the function must behave as usual.
 """
 
 from __future__ import annotations
@@ -46,8 +45,6 @@ CONTROL_DIRECTORY = Path(os.environ.get("FAULTS_ORDERS", "/nonexistent")) / re.s
     "-etcd-(resize|health|inside)$", "", FUNCTION_NAME
 )
 POLL_INTERVAL_SECONDS = 0.05
-HEALTH_TIMEOUT_SECONDS = 12.0
-"""How long the function waits for unhealthy members in a fault run. On AWS, it waits 30 seconds."""
 POINT_NAMES_BY_STEP = {
     "JoinCommand": "order",
     "AddLearner": "add",
@@ -138,11 +135,6 @@ def add_injection_point_before(owner: Any, method: str, name: str) -> None:
 
 
 # ---- Patches, by module ----
-
-
-def patch_health_timeout(module: ModuleType) -> None:
-    """Shorten the wait for unhealthy members to HEALTH_TIMEOUT_SECONDS."""
-    module.HEALTH_TIMEOUT_SECONDS = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
 
 
 def add_injection_points_to_control_loop(module: ModuleType) -> None:
@@ -323,7 +315,6 @@ class ResponseBody:
 
 
 PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
-    "etcd_resize.planning.rules": patch_health_timeout,
     "etcd_resize.engine.stack": add_injection_points_to_lock,
     "etcd_resize.engine.control_loop": add_injection_points_to_control_loop,
     "etcd_resize.resources.cluster": add_injection_points_to_cluster_resource,
