@@ -38,12 +38,12 @@ jobs:
   shards:
     name: make ${{ matrix.target }} SHARD=${{ matrix.shard }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120 # A shard takes less than an hour after it has installed the tools and built etcd.
+    timeout-minutes: 120 # A shard should take less than an hour after it has installed the tools and built etcd.
     strategy:
       fail-fast: false
       matrix:
         target: [test-long, faults]
-        shard: [1/8, 2/8, 3/8, 4/8, 5/8, 6/8, 7/8, 8/8]
+        shard: [1/12, 2/12, 3/12, 4/12, 5/12, 6/12, 7/12, 8/12, 9/12, 10/12, 11/12, 12/12]
     steps:
       - uses: actions/checkout@v6
         with:

@@ -59,6 +59,7 @@ MAKE_VARIABLES = {
     "ACCOUNT",
     "OPTIONS",
     "PORT",
+    "SHARD",
     "PYTHON",
     "ETCD_VERSION",
     "MACHINES",
