@@ -15,7 +15,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75 # The script takes up to 30 minutes after it has installed the tools and built etcd.
+    timeout-minutes: 75 # The script takes about 35 minutes on two processors.
     steps:
       - uses: actions/checkout@v6
         with:
