@@ -609,15 +609,6 @@ class Account(StackReader):
             ok, self.get_stack_status(name_or_id), reason, round(seconds, 2), result.stdout
         )
 
-    def delete_bucket(self, name: str) -> None:
-        """Delete a bucket with all versions of its objects."""
-        s3 = self.client("s3")
-        for page in list(s3.get_paginator("list_object_versions").paginate(Bucket=name)):
-            if versions := [*page.get("Versions", ()), *page.get("DeleteMarkers", ())]:
-                objects = [{"Key": entry["Key"], "VersionId": entry["VersionId"]} for entry in versions]
-                s3.delete_objects(Bucket=name, Delete={"Objects": objects})
-        s3.delete_bucket(Bucket=name)
-
     # ---- instances ----
 
     def unprotect_instances(self, *instances: str) -> None:
@@ -628,6 +619,15 @@ class Account(StackReader):
         from etcd_resize_cli.cloud.instance_power import disable_instance_protection  # noqa: PLC0415 - it imports boto3
 
         disable_instance_protection(self.client("ec2"), instances)
+
+
+def delete_bucket(s3: Any, name: str) -> None:
+    """Delete a bucket with all versions of its objects."""
+    for page in list(s3.get_paginator("list_object_versions").paginate(Bucket=name)):
+        if versions := [*page.get("Versions", ()), *page.get("DeleteMarkers", ())]:
+            objects = [{"Key": entry["Key"], "VersionId": entry["VersionId"]} for entry in versions]
+            s3.delete_objects(Bucket=name, Delete={"Objects": objects})
+    s3.delete_bucket(Bucket=name)
 
 
 def get_region_of_address(address: str) -> str:

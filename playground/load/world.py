@@ -18,7 +18,13 @@ from botocore.exceptions import ClientError
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, build_client_url
-from playground.client.account import CAPABILITIES, DeploymentResult, PlaygroundError, to_api_parameters
+from playground.client.account import (
+    CAPABILITIES,
+    DeploymentResult,
+    PlaygroundError,
+    delete_bucket,
+    to_api_parameters,
+)
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
@@ -149,7 +155,7 @@ class World:
             self.try_delete()
         if not self.exists:
             for bucket in self.list_buckets():
-                self.playground.delete_bucket(bucket)
+                delete_bucket(self.playground.client("s3"), bucket)
 
     def wait_for_stack_operation(self) -> str:
         """Wait until no operation is in progress on the stack, and return the stack's status."""

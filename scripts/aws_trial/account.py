@@ -60,12 +60,6 @@ class TrialAccount(Account, StackReader):
         location = {"CreateBucketConfiguration": {"LocationConstraint": region}}
         self.client("s3", region).create_bucket(Bucket=name, **({} if region == "us-east-1" else location))
 
-    def delete_bucket(self, name: str) -> None:
-        """Delete a bucket with all versions of its objects."""
-        bucket = self._session.resource("s3").Bucket(name)
-        bucket.object_versions.delete()
-        bucket.delete()
-
     def create_stack(self, stack: str, template: Path, parameters: Mapping[str, str], **options: str) -> None:
         """Create a stack and wait for it. Raise PlaygroundError if the creation fails."""
         self.client("cloudformation").create_stack(

@@ -17,7 +17,7 @@ from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import roles
 from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
-from playground.client.account import PlaygroundError
+from playground.client.account import PlaygroundError, delete_bucket
 from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
 
@@ -179,7 +179,7 @@ class TrialResources:
         elif name == self._upload_bucket and self._list_cluster_deployments() - self._initial_deployments:
             self._echo(f"The bucket {name} stays, because another cluster was deployed during the trial.")
         else:
-            self._account.delete_bucket(name)
+            delete_bucket(self._account.client("s3"), name)
 
     def _list_cluster_deployments(self) -> set[tuple[str, object]]:
         """Return the ID and the time of the last update of each stack in the region that may be a cluster."""
