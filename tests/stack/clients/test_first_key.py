@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -31,7 +32,8 @@ def test_trial_host_writes_a_key_without_any_permission_in_aws(
     with world.inject_fault("security-groups"):
         world.resize(1)
         groups = ec2.describe_security_groups()["SecurityGroups"]
-        address = shell.run_verbatim([*launch, 'echo "$host"']).split()[-1]
+        printed = shell.run_verbatim(['export TMPDIR="$PWD"', *launch, 'echo "$host"', 'echo "$keys"'])
+        *_, address, keys = printed.splitlines()
 
         (machine,) = host.machines
         (instance,) = ec2.describe_instances(InstanceIds=[machine.instance])["Reservations"][0]["Instances"]
@@ -45,18 +47,19 @@ def test_trial_host_writes_a_key_without_any_permission_in_aws(
 
         wait_until(lambda: host.machines[0].pid, "the host has started")
         run = partial(run_in_container, host.machines[0].pid or 0, timeout_seconds=300)
-        public_key = (shell.folder / "trial/ssh-key.pub").read_text(encoding="utf-8").strip()
+        public_key = Path(keys, "ssh-key.pub").read_text(encoding="utf-8").strip()
         wait_until(
             lambda: public_key in run("cat", "/home/trial/.ssh/authorized_keys", check=False),
             "the user can log in",
             interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         run_as_user = partial(run, "runuser", "--login", "trial", "--command")
-        for file in (shell.folder / "trial").glob("*.pem"):
+        for file in Path(keys).glob("*.pem"):
             run_as_user(f"cat >{file.name} <<'END'\n{file.read_text(encoding='utf-8')}\nEND")
         assert run_as_user("\n".join(write)).split()[-3:] == ["OK", "hello", "world"]
 
-        assert "The certificates of trial are revoked" in shell.run_verbatim(clean_up)
+        printed = shell.run_verbatim([f"keys={shlex.quote(keys)}", *clean_up])
+        assert "The certificates of trial are revoked" in printed
         wait_until(lambda: not host.exists, "the host's stack is deleted")
         assert (host.machines, {*shell.folder.iterdir()}) == ([], files)
         assert ec2.describe_security_groups()["SecurityGroups"] == groups
