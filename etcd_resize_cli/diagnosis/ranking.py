@@ -183,7 +183,9 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
         elif problem.kind == "memory":
             action = Replace(parameters=sizing.suggest_larger_quota(situation.parameters, 0))
             finding = replace(finding, actions=(action,))
-        elif problem.kind == "revocation" and any(quorum.check_hidden_voters(situation)):
+        elif problem.kind == "revocation" and not all(
+            voter.is_responding for voter in situation.assessment.voters
+        ):
             finding = replace(finding, obstacle="the functions must reach the members to send them the list")
         if situation.locks_out_new_clients and any(isinstance(action, Replace) for action in finding.actions):
             finding = replace(finding, obstacle=LOCKOUT_OBSTACLE)

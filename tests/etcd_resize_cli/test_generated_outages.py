@@ -193,6 +193,15 @@ def test_revocation_reaches_the_restarts_in_a_healthy_cluster() -> None:
         assert "Restarted etcd-" in scenario.transcript[-1]
 
 
+@pytest.mark.parametrize(
+    "faults",
+    [[("terminated", 1), ("slow", 2)], [("hidden", 1), ("cut", 1, 2)]],
+    ids=["terminated", "hidden"],
+)
+def test_advice_does_not_insist_on_a_revocation_list_for_a_silent_member(faults: Sequence[Fault]) -> None:
+    check_outage(faults, "client revoke orders --disconnect")
+
+
 def test_stale_lock_does_not_block_the_restarts_of_a_repair_without_sight() -> None:
     with create_scenario(size=3) as scenario:
         world = scenario.world
