@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
@@ -273,13 +273,15 @@ JSON = st.recursive(
         JSON.map(lambda dropins: build_config_with_units({"name": MEMBER_UNIT, "dropins": [dropins]})),
     )
 )
+@example(base=build_config_with_units({"name": MEMBER_UNIT, "dropins": [{"ignition": None}]}))
 def test_any_json_is_preserved_or_refused_with_short_message(base: object) -> None:
     text = json.dumps(base).encode()
     try:
         documents = render_merged_documents(text)
     except InvalidRequest as refusal:
-        assert str(refusal).startswith("BaseUserData")  # noqa: PT017 — either of two outcomes is right
-        assert len(str(refusal)) <= MAX_MESSAGE_LENGTH  # noqa: PT017
+        for problem in refusal.problems:
+            assert problem.startswith("BaseUserData")
+            assert len(problem) <= MAX_MESSAGE_LENGTH
     else:
         assert documents[0] == text
 
