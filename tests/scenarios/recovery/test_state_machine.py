@@ -94,6 +94,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         self.acknowledged_writes: set[float] = set()
         self.accepted_loss_after = float("inf")
         """The user has confirmed that writes after this time may be lost."""
+        self.accepted_loss_by_snapshot: dict[str, float] = {}
+        """For each snapshot that lacks earlier writes, the loss that was confirmed then. A restore repeats it."""
         self.revoked_serials: list[int] = []
         self.transcript: list[str] = []
 
@@ -138,6 +140,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         database = files.get(content.decode("latin-1").rpartition("/")[2]) or self.world.read_database()
         assert database
         files[uri.rpartition("/")[2]] = database
+        if self.acknowledged_writes - database.writes:
+            self.accepted_loss_by_snapshot[uri] = self.accepted_loss_after
 
     def list_intact_snapshots(self) -> list[str]:
         world = self.world
@@ -336,7 +340,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         elif "Writes of any age may be lost" in prompt:
             accepted = 0.0
         elif "All writes since" in prompt:
-            accepted = parse_snapshot_time(re.findall(r"s3://\S+", prompt)[0])
+            uri = re.findall(r"s3://\S+", prompt)[0]
+            accepted = min(parse_snapshot_time(uri), self.accepted_loss_by_snapshot.get(uri, float("inf")))
         else:
             return True
         self.accepted_loss_after = min(self.accepted_loss_after, accepted)
@@ -496,6 +501,19 @@ def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: st
         machine.repair_and_maybe_decline((phase, 0, event), confirms=True)
     assert f"{event} in the phase {phase}" in machine.transcript
     machine.teardown()
+
+
+def test_last_snapshots_undo_and_redo_an_interrupted_restore() -> None:
+    machine = RecoveryStateMachine()
+    machine.create_stack(3)
+    first_write, last_write = sorted(machine.acknowledged_writes)
+    machine.restore_snapshot((JOINING, 1, "crash"), 0, can_stage=True)
+    for index, writes in ((1, {first_write, last_write}), (2, {first_write})):
+        machine.restore_snapshot(None, index, can_stage=True)
+        database = machine.world.read_database()
+        assert database
+        assert database.writes == writes
+        machine.assert_only_confirmed_writes_are_lost()
 
 
 @pytest.mark.parametrize(
