@@ -185,6 +185,12 @@ def test_stale_lock_blocks_neither_a_recovery_nor_the_start_of_a_dead_member(fau
         assert scenario.check_status()[0].is_healthy
 
 
+def test_instances_of_a_large_cluster_have_the_type_that_its_stack_asks_for() -> None:
+    with create_scenario(seed=65) as scenario:
+        situation, _ = scenario.check_status()
+        assert {instance.instance_type for instance in situation.instances} == {"t4g.xlarge"}
+
+
 def test_revocation_reaches_the_restarts_in_a_healthy_cluster() -> None:
     """A refusal is a valid outcome of an outage, so this shows that the command can get further."""
     command = "client revoke orders --disconnect"

@@ -67,7 +67,10 @@ class SimulatedInstances:
                 identity.name,
                 events.build_nested_stack_id(number),
                 tags={PROVIDER_TAG: events.FUNCTION_ARN},
-                details={"Placement": {"AvailabilityZone": REGION + "abc"[(number - 1) % 3]}},
+                details={
+                    "InstanceType": machines[instance_id].instance_type,
+                    "Placement": {"AvailabilityZone": REGION + "abc"[(number - 1) % 3]},
+                },
                 id=instance_id,
                 world=self._world,
             )

@@ -42,6 +42,7 @@ from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance
 from tests.support.fakes.durations import Durations
 from tests.support.fakes.etcd import SERVING, FakeCluster
+from tests.support.fakes.events import SETTINGS
 from tests.support.fakes.in_process_proxy import create_invoker
 from tests.support.fakes.lambda_limit import MAX_INVOCATION_SECONDS, LambdaLimit
 from tests.support.fakes.route53 import OWN_ZONE_ID, FakeHostedZone, FakeRoute53
@@ -73,6 +74,7 @@ class FakeMachine:
     identity: Identity
     ready_at: float
     version: str = SERVING.version
+    instance_type: str = SETTINGS["InstanceType"]
     initial_size: int = 0
     """The number of members in its initial cluster."""
     has_data: bool = False
@@ -323,6 +325,7 @@ class FakeStack(FakeCloudFormation):
         _, _, high, low = map(int, identity.address.split("."))
         instance = f"i-{high * 250 + low - 1:017x}"
         machine = self.machines[instance] = FakeMachine(identity, self.clock.now + self.boot_seconds)
+        machine.instance_type = self.settings.get("InstanceType") or machine.instance_type
         record = self.bucket.members.get(str(identity))
         version = dict(record.settings).get("EtcdVersion", DISTRIBUTION) if record else DISTRIBUTION
         if version != DISTRIBUTION:
