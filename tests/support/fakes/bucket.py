@@ -29,6 +29,7 @@ from etcd_resize.model.snapshots import (
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 from tests.support.fakes.bucket_views import DocumentView, MemberView, RecordView, StateView
+from tests.support.fakes.hooks import do_nothing
 from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
 
 _caller_etags: ContextVar[dict[str, str] | None] = ContextVar("caller_etags", default=None)
@@ -86,7 +87,7 @@ class FakeBucket(StateStore, KeyStore):
     broken: str = ""
     snapshot_bytes: int = 0
     """The size that new snapshots claim to have, or 0 for the size of their fake content."""
-    during_verification: Callable[[], None] = lambda: None
+    during_verification: Callable[[], None] = do_nothing
 
     def __post_init__(self) -> None:
         s3 = self.s3
