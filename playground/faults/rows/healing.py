@@ -16,6 +16,7 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.member_failures import get_isolation_skip_reason
 from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
 from playground.faults.world import FaultWorld
+from playground.host.journal import Journal
 from playground.host.waiting import wait_until
 from playground.load.world import SHORT_TIMEOUT_PARAMETERS
 from playground.machines.machines import Machine
@@ -46,8 +47,9 @@ def check_hung_instance_is_rebooted_then_replaced(world: FaultWorld, _: Response
         world.write_control_file("machines", f"{world.stack}-2 never")
         world.playground.pause(world.get_machine(2))
         _wait_until_reported_unhealthy(world)
-        response = _advance_clock_with_health_checks(world, HEALING_GRACE_SECONDS)
-        world.expect(response.startswith(f"restart {hanging}"), f"the instance was not restarted: {response}")
+        _advance_clock_with_health_checks(world, HEALING_GRACE_SECONDS)
+        # The scheduled health check may act first, so the response to this one need not mention the reboot.
+        wait_until(lambda: _was_instance_rebooted(world, hanging), "the instance is rebooted")
         world.expect(
             "is replaced after" in _invoke_health_check_for_healing_status(world),
             "the function did not wait for the restarted instance",
@@ -234,6 +236,16 @@ def _invoke_health_check_for_healing_status(world: FaultWorld) -> str:
     The invocation can restart an instance or start a stack update.
     """
     return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"])
+
+
+def _was_instance_rebooted(world: FaultWorld, instance: str) -> bool:
+    """Return whether EC2 has accepted a request to reboot this instance."""
+    return any(
+        permission["action"] == "ec2:RebootInstances" and permission["resource"].endswith(instance)
+        for call in Journal(world.playground.directory / "cloud/calls.jsonl").read_records()
+        if not call["denial"]
+        for permission in call["permissions"]
+    )
 
 
 def _wait_until_reported_unhealthy(world: FaultWorld) -> None:
