@@ -111,3 +111,14 @@ def test_overtaken_deletion_stops_waiting_for_a_quorum_and_saves_nothing() -> No
     with pytest.raises((Overtaken, Unfinished)):
         world.send_cluster_event(members, action="Delete")
     assert not world.bucket.snapshots
+
+
+def test_overtaken_event_stops_waiting_for_an_instance_that_is_gone() -> None:
+    world = FakeStack()
+    grown = [*world.create_cluster(1), world.launch_member("etcd-2")]
+    world.machines.popitem()
+    world.clock.ticks.append(lambda: take_over_stack_lock(world))
+    started_at = world.clock.now
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(grown, "update")
+    assert world.clock.now - started_at < 30
