@@ -18,7 +18,7 @@ from etcd_resize.model.membership import ClusterView, Identity
 from etcd_resize.model.plan import Defragment, Drain, MoveLeader, Plan, Refuse, RemoveMember, Step, Wait
 from etcd_resize.planning.disruptions import Disruption, find_disruption
 from etcd_resize.planning.health.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
-from etcd_resize.planning.rules import plan_wait_if_unsafe, plan_wait_until_safe
+from etcd_resize.planning.rules import can_drain_beside_other_stack, plan_wait_if_unsafe, plan_wait_until_safe
 
 LOCK_WAIT_CAUSE = "lock"
 
@@ -44,8 +44,8 @@ class PlanGate:
         self._gate = Gate(
             services.state_store, stack.prefix, services.clock, holder, stack.has_lock, may_overtake
         )
-        self._reviewed: tuple[Step, Disruption] | None = None
-        """The only step that may be applied next."""
+        self._reviewed: tuple[Step, Disruption, ClusterView] | None = None
+        """The only step that may be applied next, with its effect and the view on which it was judged."""
 
     def __enter__(self) -> Self:
         return self
@@ -79,17 +79,22 @@ class PlanGate:
             view = current
         if blocker := plan_wait_if_unsafe(disruption.judge()):
             return replace(plan, steps=(blocker,))
-        self._reviewed = plan.steps[0], disruption
+        self._reviewed = plan.steps[0], disruption, view
         return plan
 
     @before_disruption()
-    def admit(self, step: Step) -> None:
-        """Let the step that ``review`` has just returned pass. Raises Retryable if it needs another review."""
+    def admit(self, step: Step) -> ClusterView:
+        """Let the step that ``review`` has just returned pass, and return the view on which it was judged.
+
+        Raises Retryable if the step needs another review.
+        """
         reviewed, self._reviewed = self._reviewed, None
         if not reviewed or reviewed[0] is not step:
             raise AssertionError(f"this step has bypassed the review of the gate: {step}")
-        self._gate.admit(reviewed[1])
+        _, disruption, view = reviewed
+        self._gate.admit(disruption)
         self._check_event_is_newest()
+        return view
 
     def move_leader(self, step: MoveLeader) -> None:
         """Transfer the leadership."""
@@ -97,9 +102,10 @@ class PlanGate:
         self.gateway.move_leader(step.leader, step.target)
 
     def remove_member(self, step: RemoveMember, drain: Identity | None = None) -> None:
-        """Remove a member. If ``drain`` names its instance, the member first sends its clients away."""
-        self.admit(step)
-        self.gateway.remove(step.member, drain)
+        """Remove a member. If ``drain`` names its instance, it first sends its clients away if that is safe."""
+        view = self.admit(step)
+        may_drain = can_drain_beside_other_stack(view, self._stack.state.addresses)
+        self.gateway.remove(step.member, drain if may_drain else None)
 
     def drain_member(self, step: Drain, identity: Identity) -> None:
         """Restart a member gracefully, so that its clients move to other members."""

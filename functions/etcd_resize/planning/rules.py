@@ -403,6 +403,17 @@ def can_drain_member(view: ClusterView, member: Member) -> bool:
     return is_follower and are_all_healthy and judge_restart(view, member).risk < Risk.INTERRUPTION
 
 
+def can_drain_beside_other_stack(view: ClusterView, own_addresses: Collection[str]) -> bool:
+    """Return whether this stack may drain a leaving member, although another stack may be shrinking, too.
+
+    The stacks of one cluster have separate locks. Only one of them can have a majority of the voters, so any other
+    needs a quorum that survives two drains at once.
+    """
+    quorum_size = compute_quorum_size(len(view.voters))
+    own_count = sum(not voter.hosts.isdisjoint(own_addresses) for voter in view.voters)
+    return own_count >= quorum_size or len(view.voters) - 2 >= quorum_size
+
+
 def choose_snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:
     """Choose a healthy voter to take a snapshot from.
 

@@ -50,6 +50,23 @@ def test_members_are_drained_before_removal_unless_only_two_are_left(tls: str) -
     assert (list_drained_members(machines), world.list_member_names()) == (["etcd-2", "etcd-3"], ["etcd-1"])
 
 
+@pytest.mark.parametrize(
+    ("foreign", "own", "drained"),
+    [(1, 2, ["etcd-2"]), (2, 2, []), (3, 2, ["etcd-2"]), (1, 3, ["etcd-3"]), (2, 1, []), (3, 1, [])],
+)
+def test_member_is_not_drained_if_another_stacks_drain_could_then_cost_the_quorum(
+    foreign: int, own: int, drained: list[str]
+) -> None:
+    world = FakeStack(existing={f"m{number}": f"10.9.0.{number}" for number in range(1, foreign + 1)})
+    world.resize(own)
+    machines = [*world.machines.values()]
+    if own > 1:
+        world.resize(own - 1)
+    else:
+        world.delete()
+    assert (list_drained_members(machines), len(world.etcd.voters)) == (drained, foreign + own - 1)
+
+
 def test_member_of_earlier_release_is_removed_without_draining() -> None:
     world = FakeStack()
     machines = grow_and_list_instances(world, 5)
