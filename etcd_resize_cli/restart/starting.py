@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 
@@ -20,8 +21,8 @@ def wait_while_starting(
     ``wait`` takes its timeout, and ``find_start`` the number of seconds that this function has waited so far. The wait
     goes on once more after the last sign of a start, because an agent can miss a poll.
     """
-    waited, was_starting = 0.0, False
-    while waited <= MAX_START_SECONDS and (
+    started_at, was_starting = time.monotonic(), False
+    while (waited := time.monotonic() - started_at) <= MAX_START_SECONDS and (
         (pending := read_through_outage(partial(find_start, waited))) or was_starting
     ):
         if pending:
@@ -30,5 +31,5 @@ def wait_while_starting(
             )
         if wait(START_GRACE_SECONDS):
             return True
-        waited, was_starting = waited + START_GRACE_SECONDS, pending is not None
+        was_starting = pending is not None
     return False
