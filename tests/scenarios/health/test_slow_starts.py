@@ -15,6 +15,7 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.resources.last_snapshot import POLL_INTERVAL_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
+from etcd_resize_cli.errors import CommandError
 from tests.support.fakes.durations import GIB, PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.recovery_steps import (
@@ -205,3 +206,14 @@ def test_member_that_the_stack_has_just_restarted_is_awaited_although_its_agent_
     assert explain_pending_start(world.stack())
     world.clock.sleep(60)
     assert not explain_pending_start(world.stack())
+
+
+def test_restart_counts_the_time_of_slow_polls_and_is_not_advised_again() -> None:
+    """Each health check waits for the silent member, so it takes longer than the pause between two of them."""
+    world = create_stack_with_starts(replace(SLOW, database_bytes=6 * GIB, quota_bytes=8 * GIB, start=100))
+    get_host(world, 2).is_firewalled = True
+    started_at = world.clock.now
+    with pytest.raises(CommandError, match="not healthy yet"):
+        run_command(world, "restart etcd-2")
+    assert 1440 < world.clock.now - started_at < 2400
+    assert "restart" not in choose_next_command(judge(world).findings)
