@@ -25,6 +25,8 @@ Signer: TypeAlias = Callable[[bytes], bytes]
 
 CONNECTION_TIMEOUT_SECONDS = 5.0
 """The timeout of a connection to the agent. The instance starts a small program for each connection."""
+JOIN_TIMEOUT_SECONDS = 25.0
+"""How long to wait for the response to a join command. A repetition does all the work again, so it is no faster."""
 CPU_SAMPLE_TIMEOUT_SECONDS = 10.0
 """How long to wait for a CPU sample. It takes two seconds, but a starved instance needs longer to begin."""
 LOG_UPLOAD_TIMEOUT_SECONDS = 28.0
@@ -50,6 +52,7 @@ OWN_DATA_SOURCE = "data -"
 """The restore source in ``build_join_command`` that stands for the instance's own data."""
 REVISION_BUMP = 1_000_000_000
 """How far a restore advances the revision, so that no client has seen any of the new revisions."""
+_JOIN_COMMAND_PATTERN = re.compile("^ETCD_INITIAL_CLUSTER=", re.MULTILINE)
 _BACKGROUND_COMMAND_PATTERN = re.compile(
     f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{STAGE_COMMAND}|{DRAIN_COMMAND}|RESTORE=)",
     re.MULTILINE,
@@ -99,7 +102,8 @@ class AgentClient:
         Raises Retryable if the instance does not respond or rejects the command. The error contains the instance's
         response.
         """
-        response = _send_request(identity, text, CONNECTION_TIMEOUT_SECONDS)
+        timeout = JOIN_TIMEOUT_SECONDS if _JOIN_COMMAND_PATTERN.search(text) else CONNECTION_TIMEOUT_SECONDS
+        response = _send_request(identity, text, timeout)
         if response != ACCEPTED_RESPONSE:
             raise _build_command_error(identity, response)
 
