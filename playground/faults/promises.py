@@ -204,7 +204,7 @@ def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
         f"- With release {run['release']} and etcd {run['version']}, {len(run['faults'])} tests ran"
         f" in {run['seconds']:.0f} seconds: {run['held']} passed, {run['not_held']} failed,"
         f" and {run['skipped']} were skipped."
-        f"{_describe_flaky_faults(run)}\n"
+        f"{_describe_repeated_faults(run)}\n"
         f"  etcd acknowledged {run['acked']:,} writes, of which {run['lost']} were lost."
         f" Another {run['failed']} writes returned an error."
         for run in results
@@ -253,7 +253,7 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
     return list(by_version.values())
 
 
-def _describe_flaky_faults(run: dict[str, Any]) -> str:
+def _describe_repeated_faults(run: dict[str, Any]) -> str:
     """Return a line that names the fault scenarios that failed in one run and passed in a later run.
 
     Return an empty string if there are no such scenarios.
@@ -263,7 +263,7 @@ def _describe_flaky_faults(run: dict[str, Any]) -> str:
         for row in run["faults"]
         if row["held"] and row["name"] in run.get("once_failed", ())
     ]
-    return f"\n  Known to be flaky: {', '.join(names)}." if names else ""
+    return f"\n  Passed only when repeated: {', '.join(names)}." if names else ""
 
 
 def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:

@@ -74,7 +74,7 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     assert (
         f"etcd 3.5.99, {len(rows)} tests ran in 18 seconds: {len(rows)} passed, 0 failed" in page.read_text()
     )
-    assert f"Known to be flaky: `{rows[0]['name']}`." in page.read_text()
+    assert f"Passed only when repeated: `{rows[0]['name']}`." in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
     second.write_text(json.dumps({**run, "release": "0.9.0", "faults": rows}))
