@@ -281,7 +281,7 @@ etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with t
 	@$(PY) -m scripts.tools.etcd_sums
 
 .PHONY: promises
-promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/contributing/promises.md; about three hours
+promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/contributing/promises.md; up to four hours
 	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
