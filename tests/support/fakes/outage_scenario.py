@@ -410,6 +410,15 @@ class Scenario:
                 and (step := re.search("etcd-resize delete --without-snapshot$", str(error), re.MULTILINE))
             ):
                 return self.run_advised_command(step[0])
+            # A restart can reveal a partition. The recovery cannot tell that from a slow start, but status can.
+            if (
+                self.world.etcd.broken_links
+                and "Restarting" in self.transcript[-1]
+                and (step := re.search(r"etcd-resize status --wait \d+$", str(error)))
+            ):
+                self.run_advised_command(step[0])
+                assert "cannot reach each other" in self.transcript[-1]
+                return True
             # The function protects silent members even after a failed creation. The next delete says how to save them.
             if (status, self.stack.status) == ("ROLLBACK_FAILED", "DELETE_FAILED"):
                 return True
