@@ -438,6 +438,15 @@ def test_every_suppressed_check_has_its_reason() -> None:
             assert len((skipped.get("comment") or common[skipped["id"]]).split()) > 5, skipped["id"]
 
 
+def test_exactly_the_functions_outside_the_vpc_suppress_its_check() -> None:
+    """An empty VpcConfig passes checkov's check, so a report would show the function as inside the VPC."""
+    for template in ALL_TEMPLATES:
+        for name, resource in template["Resources"].items():
+            if resource["Type"].endswith("::Function"):
+                is_outside = not resource["Properties"].get("VpcConfig", {}).get("SubnetIds")
+                assert ({"id": "CKV_AWS_117"} in resource["Metadata"]["checkov"]["skip"]) == is_outside, name
+
+
 def test_every_parameter_is_described_and_grouped() -> None:
     for template in ALL_TEMPLATES:
         assert all(parameter.get("Description") for parameter in template["Parameters"].values())
