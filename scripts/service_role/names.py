@@ -119,6 +119,11 @@ def build_arn_pattern(resource: Resource, scope: Scope) -> str:
     )
 
 
+def omit_partition(arn: str) -> str:
+    """Shorten an ARN pattern with a wildcard for its partition. A role can never act outside its own partition."""
+    return arn.replace("${AWS::Partition}", "*")
+
+
 def remove_redundant_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     """Return the patterns in sorted order, without those that another pattern covers."""
     candidates = sorted(set(patterns))

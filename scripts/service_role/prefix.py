@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 
-from scripts.service_role.names import PREFIX_VARIABLE, does_pattern_cover
+from scripts.service_role.names import PREFIX_VARIABLE, does_pattern_cover, omit_partition
 from scripts.service_role.statements import Conditions, PolicyBuilder, Statement
 
 STACK_NAME_KEY = "aws:ResourceTag/aws:cloudformation:stack-name"
@@ -73,7 +73,7 @@ def _begins_with_prefix(arn: str) -> bool:
 
 def _shorten_arn(arn: str) -> str:
     """Return a shorter pattern that matches the ARN, and nothing outside the prefix."""
-    arn = arn.replace("${AWS::Partition}", "*")
+    arn = omit_partition(arn)
     return next((summary for summary in SUMMARY_ARNS if does_pattern_cover(summary, arn)), arn)
 
 

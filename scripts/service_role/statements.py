@@ -9,7 +9,13 @@ import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from scripts.service_role.names import ARN_FORMATS, Scope, build_arn_pattern, remove_redundant_patterns
+from scripts.service_role.names import (
+    ARN_FORMATS,
+    Scope,
+    build_arn_pattern,
+    omit_partition,
+    remove_redundant_patterns,
+)
 from scripts.service_role.needs import RequiredPermission, Resource
 
 Statement = dict[str, Any]
@@ -186,7 +192,7 @@ def build_permissions_boundary_statements(
                 }
                 builder.allow(
                     _ensure_list(statement["Action"]),
-                    _build_wildcard_patterns(scope, statement["Resource"]),
+                    [*map(omit_partition, _build_wildcard_patterns(scope, statement["Resource"]))],
                     _convert_to_string_like(conditions),
                 )
     return builder.build_statements()

@@ -5,15 +5,23 @@ from __future__ import annotations
 import ast
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any
 
 import botocore.session
 import pytest
 from botocore import xform_name
 
-from etcd_resize_cli.cloud.operator_policies import build_shared_role_policy, fits_into_managed_policy
+from etcd_resize_cli.cloud import operator_policies
+from etcd_resize_cli.cloud.operator_policies import (
+    build_prefix_role_policy,
+    build_shared_role_policy,
+    fits_into_managed_policy,
+)
 from etcd_resize_cli.cloud.permissions import ALL_GRANTS, GRANTS_BY_POLICY, STACK_NAMES, get_iam_action
 from etcd_resize_cli.cloud.resource_inventory import CHECKED_RESOURCE_TYPES
+from etcd_resize_cli.cloud.role_prefixes import LIST_PARAMETERS, RoleReach
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from playground.host.tools import ROOT
 from scripts.pages import permissions
@@ -95,3 +103,48 @@ def test_read_only_policy_only_reads_and_invokes_the_health_function() -> None:
         if not READ_ACTION_PATTERN.match(action) and action != "logs:FilterLogEvents"
     }
     assert other_actions == {"lambda:InvokeFunction": ["arn:*:lambda:*:*:function:etcd*-etcd-health"]}
+
+
+def list_permissions(policy: Mapping[str, Any]) -> set[tuple[str, ...]]:
+    """Return each effect, action, resource and condition of a policy, unless IAM never checks that combination."""
+    return {
+        (statement["Effect"], action, resource, json.dumps(statement.get("Condition")))
+        for statement in policy["Statement"]
+        for action in statement["Action"]
+        for resource in statement["Resource"]
+        if resource == "*" or resource.split(":")[2] in list_services_of_resources(action)
+    }
+
+
+def list_services_of_resources(action: str) -> set[str]:
+    """Return the action's own service, and those of all resources on which IAM checks it."""
+    service = action.partition(":")[0]
+    types = {name.lower() for name in service_role.list_resource_types(action)}
+    return {service} | {
+        arn.split(":")[2]
+        for name, resource in service_role._load_iam_actions()[service]["Resources"].items()
+        if name.lower() in types
+        for arn in resource["ARNFormats"]
+    }
+
+
+@pytest.mark.parametrize(
+    "build_policy",
+    [
+        partial(build_shared_role_policy, "on-call", "etcd"),
+        partial(
+            build_prefix_role_policy,
+            "on-call",
+            RoleReach("orders", "123456789012", dict.fromkeys(LIST_PARAMETERS, ("first", "second"))),
+        ),
+    ],
+    ids=["shared", "prefix"],
+)
+def test_compacting_the_on_call_policy_does_not_change_what_it_allows(
+    build_policy: Callable[[], dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compacted = build_policy()
+    monkeypatch.setattr(operator_policies, "_combine_statements_across_services", list)
+    original = build_policy()
+    assert len(compacted["Statement"]) < len(original["Statement"])
+    assert list_permissions(compacted) == list_permissions(original)
