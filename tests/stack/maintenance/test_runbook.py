@@ -332,7 +332,7 @@ def staging(playground: Playground, desk: DocShell) -> Iterator[SameNameWorld]:
     )
     created = SameNameWorld(playground, STAGING_STACK)
     assert f"{STAGING_STACK}: CREATE_COMPLETE" in desk.run_commands(
-        [create_staging_command], {"ClusterSize=1": "ClusterSize=2 …"}
+        [create_staging_command], {"ClusterName=staging ClusterSize=1": "ClusterSize=2 …"}
     )
     desk.run_and_keep_environment(read_sections()[SETUP_SECTION][0])
     yield created

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.etcd.tuning import estimate_page_cache_bytes
+from etcd_resize.maintenance.report.metrics import UPPER_ALARM_THRESHOLDS
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.planning.rules import compute_min_volume_gib
 from etcd_resize_cli.diagnosis.findings import choose_next_command
@@ -136,5 +137,6 @@ def test_sizing_table_agrees_with_the_checks() -> None:
     rows = re.findall(r"^\| ([\d.]+) GiB \|.*?\| `(t4g\.\w+)`.*?\| `(\d+)`.*?\| (\d+) \|", page, re.MULTILINE)
     assert len(rows) == 4
     for data_gib, instance_type, quota, volume_gib in rows:
-        assert float(data_gib) * GIB <= min(int(quota), estimate_page_cache_bytes(instance_type) or 0)
+        assert float(data_gib) * GIB <= (estimate_page_cache_bytes(instance_type) or 0)
+        assert 100 * float(data_gib) * GIB / int(quota) < UPPER_ALARM_THRESHOLDS["QuotaUsed"]
         assert int(volume_gib) == compute_min_volume_gib(int(quota))
