@@ -61,8 +61,8 @@ PROFILES = {
     "8GiB": Durations(240, 100, 200, 90, 356, 200, 300, 258, 356, int(7.6 * GIB), 8 * GIB),
     "8GiB-tight": Durations(240, 720, 820, 90, 356, 290, 300, 720, 356, int(7.6 * GIB), 8 * GIB),
 }
-"""The rows of the manual's sizing table, with the durations in the order of ``STEPS``. In a tight profile, the data
-has outgrown the memory. ``2GiB-tight`` is a full database on the default instance."""
+"""The sizes of the manual's sizing table, up to a nearly full database, with the durations in the order of ``STEPS``.
+In a tight profile, the data has outgrown the memory. ``2GiB-tight`` is a full database on the default instance."""
 SUPPORTED_PROFILES = tuple(name for name in PROFILES if name != "8GiB-tight")
 """The profiles with which each operation must succeed."""
 SLOW_SEQUENCE_PROBABILITY = 0.1
