@@ -10,7 +10,11 @@ from dataclasses import replace
 
 from etcd_resize.errors import ProblemKind
 from etcd_resize.planning.health.evidence import MIB, OPEN_FILES_REMEDY
-from etcd_resize.planning.health.load import is_filled_by_history
+from etcd_resize.planning.health.load import (
+    describe_largest_load,
+    is_filled_by_history,
+    may_have_filled_memory,
+)
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import COMPACT, Replace, Restart, format_actions
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
@@ -55,17 +59,40 @@ def _suggest_shorter_retention(situation: Situation) -> str:
 
 
 def check_memory_kills(situation: Situation) -> Iterator[Finding]:
-    """Report the members that run again after they ran out of memory, and advise larger instances.
+    """Report the members that are short of memory or were killed for that reason, and advise larger instances.
 
     All members are replaced, because they hold the same data, and the clients of one move on to the next.
     """
     remedy = (
         "give the members an InstanceType with more memory. Also look for clients that read many keys in one request,"
-        " because etcd builds each response in memory"
+        " because etcd builds each response in memory, and for clients that leak watches or connections"
     )
     if finding := _merge_warnings(situation, "out-of-memory", remedy):
         larger_type = sizing.suggest_larger_instance_type(situation.parameters)
-        yield replace(finding, actions=(Replace(parameters=larger_type),) if larger_type else ())
+        actions = (Replace(parameters=larger_type),) if larger_type else ()
+        yield defer_replacement_if_clients_leak(replace(finding, actions=actions), situation)
+
+
+def defer_replacement_if_clients_leak(finding: Finding, situation: Situation) -> Finding:
+    """Return a finding about a lack of memory without its actions if the clients' load may fill new instances, too.
+
+    The load of every member counts, because the clients of a killed member move on to the others.
+    """
+    if situation.report.select_problems("overload"):
+        return replace(finding, remedy="first remove the clients' excessive load", actions=())
+    suspects = [
+        f"{member.name} has {describe_largest_load(load)}"
+        for member in situation.assessment.members
+        if (load := member.figures.client_load) and may_have_filled_memory(load)
+    ]
+    if not suspects:
+        return finding
+    command = format_actions(finding.actions, situation.options)
+    remedy = (
+        f"{', '.join(suspects)}. If that number keeps growing, a client leaks them, and would fill a larger instance,"
+        " too (docs/incidents/overloaded-member.md). Otherwise, "
+    ) + (f"run {command}" if command else "choose an InstanceType with more memory")
+    return replace(finding, remedy=remedy, actions=())
 
 
 def check_open_files(situation: Situation) -> Iterator[Finding]:

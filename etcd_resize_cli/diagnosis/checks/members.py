@@ -31,6 +31,7 @@ from etcd_resize_cli.diagnosis.actions import (
     Restart,
     Subcommand,
 )
+from etcd_resize_cli.diagnosis.checks.load import defer_replacement_if_clients_leak
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.preconditions import STARTING_OBSTACLE, find_obstacle
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -216,10 +217,8 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         names = tuple(
             sorted({member.name for member in (*members, *slow) if member.is_wanted} | {*displaced})
         )
-        lacks_memory = any(member.cause and member.cause.kind == "out-of-memory" for member in members)
-        action = Replace(
-            names, sizing.suggest_larger_instance_type(situation.parameters) if lacks_memory else ()
-        )
+        killed = [member for member in members if member.cause and member.cause.kind == "out-of-memory"]
+        action = Replace(names, sizing.suggest_larger_instance_type(situation.parameters) if killed else ())
         if not any(voter.is_wanted for voter in situation.assessment.voters):
             action = suggest_reconciliation(situation)
         text = ". ".join(map(_describe_failure, members))
@@ -230,7 +229,8 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         remedy = (
             f"a restart has not helped. If clients can reach it, {ACCESS_REMEDY}" if may_be_hidden else ""
         )
-        yield Finding("stray", text, remedy, (action,), members=names)
+        finding = Finding("stray", text, remedy, (action,), members=names)
+        yield defer_replacement_if_clients_leak(finding, situation) if killed == members else finding
 
 
 def _list_stranded_voters(situation: Situation) -> list[AssessedMember]:

@@ -133,14 +133,20 @@ def build_settings_for_many_clients(version: str, user_config: bytes) -> tuple[t
     )
 
 
-def estimate_page_cache_bytes(instance_type: str) -> int | None:
-    """Estimate how many bytes of its database a member can keep in memory, or return None for an unknown type."""
+def estimate_usable_memory_bytes(instance_type: str) -> int | None:
+    """Estimate how much memory an instance has beside its operating system, or return None for an unknown type."""
     family, _, size = instance_type.partition(".")
     if size not in SIZES_BY_MEMORY or not _REGULAR_FAMILY_PATTERN.fullmatch(family):
         return None
     memory_gib = MEMORY_GIB_BY_SIZE["nano"] * 2 ** SIZES_BY_MEMORY.index(size)
     memory_gib *= MEMORY_FACTOR_BY_FAMILY.get(family[0], 1.0)
-    return int((memory_gib - SYSTEM_MEMORY_GIB) * PAGE_CACHE_FRACTION * 1024**3)
+    return int((memory_gib - SYSTEM_MEMORY_GIB) * 1024**3)
+
+
+def estimate_page_cache_bytes(instance_type: str) -> int | None:
+    """Estimate how many bytes of its database a member can keep in memory, or return None for an unknown type."""
+    usable_bytes = estimate_usable_memory_bytes(instance_type)
+    return None if usable_bytes is None else int(usable_bytes * PAGE_CACHE_FRACTION)
 
 
 def is_quota_larger_than_memory(instance_type: str, quota: int) -> bool:

@@ -15,6 +15,16 @@ class ClientLoad:
     leases: int | None = None
     """How many more leases were granted than revoked since etcd started. etcd does not report their actual number."""
     pending_writes: int | None = None
+    watch_streams: int | None = None
+    """How many gRPC streams carry the watchers. A stream needs far more memory than a watcher."""
+    keep_alive_streams: int | None = None
+    """How many gRPC streams renew leases."""
+    connections: int | None = None
+    """The number of etcd's file descriptors, all but a few dozen of which are connections."""
+    memory_used: int | None = None
+    """The bytes that etcd has allocated. They exclude the database's cached pages, which the kernel can evict."""
+    memory_limit: int | None = None
+    """The bytes that the member's instance type has for etcd. This is an estimate, and does not come from etcd."""
 
 
 @dataclass(frozen=True)

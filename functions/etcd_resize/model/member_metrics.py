@@ -87,12 +87,26 @@ def _parse_client_load(page: str) -> ClientLoad:
     """Parse the figures that clients can drive up. The counter of revoked leases includes the expired ones."""
     granted = _find_count(page, "etcd_debugging_lease_granted_total")
     revoked = _find_count(page, "etcd_debugging_lease_revoked_total")
+    # The resident memory would include the database, which etcd maps into its address space.
+    reserved = _find_count(page, "go_memstats_sys_bytes")
+    released = _find_count(page, "go_memstats_heap_released_bytes")
     return ClientLoad(
         watchers=_find_count(page, "etcd_debugging_mvcc_watcher_total"),
         slow_watchers=_find_count(page, "etcd_debugging_mvcc_slow_watcher_total"),
         leases=None if granted is None or revoked is None else max(granted - revoked, 0),
         pending_writes=_find_count(page, "etcd_server_proposals_pending"),
+        watch_streams=_find_count(page, "etcd_debugging_mvcc_watch_stream_total"),
+        keep_alive_streams=_count_open_streams(page, "LeaseKeepAlive"),
+        connections=_find_count(page, "process_open_fds"),
+        memory_used=None if reserved is None or released is None else reserved - released,
     )
+
+
+def _count_open_streams(page: str, method: str) -> int | None:
+    """Return how many calls of a gRPC method have started and not ended, or None if the page does not show that."""
+    pattern = rf'\ngrpc_server_(started|handled)_total\{{[^}}]*grpc_method="{method}"[^}}]*\}} {_NUMBER}'
+    counts = [float(value) * (1 if event == "started" else -1) for event, value in re.findall(pattern, page)]
+    return max(int(sum(counts)), 0) if counts else None
 
 
 def _find_value(page: str, series: str) -> float | None:

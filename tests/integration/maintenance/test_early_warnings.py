@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from itertools import islice
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -58,21 +59,28 @@ def test_defragmentation_writes_a_deleted_database_again(cluster: UnmanagedClust
         assert b"/written-later" in b"".join(client.stream_snapshot(member))
 
 
-def test_metrics_show_the_watchers_and_the_leases(cluster: UnmanagedCluster) -> None:
+def test_metrics_show_the_load_of_the_clients(cluster: UnmanagedCluster) -> None:
     (url,) = cluster.endpoints
     with create_client(url, None, timeout=5) as etcd, closing(EtcdClient([url])) as client:
-        etcd.lease(600)
+        lease = etcd.lease(600)
+        lease.refresh()  # This stream ends, so it must not be counted.
         etcd.lease(600).revoke()
         request, has_ended = etcdrpc.WatchRequest(create_request={"key": b"/a"}), threading.Event()
 
-        def send_requests() -> Iterator[object]:
-            yield from [request] * 3
+        def send_requests(*requests: object) -> Iterator[object]:
+            yield from requests
             has_ended.wait()
 
-        responses = etcdrpc.WatchStub(etcd.channel).Watch(send_requests())
+        responses = etcdrpc.WatchStub(etcd.channel).Watch(send_requests(request, request, request))
+        renewals = etcd.leasestub.LeaseKeepAlive(send_requests(etcdrpc.LeaseKeepAliveRequest(ID=lease.id)))
         try:
+            assert next(renewals).TTL
             assert all(response.created for response in islice(responses, 3))
-            assert client.fetch_metrics([url])[url].client_load == ClientLoad(3, 0, 1, 0)
+            load = client.fetch_metrics([url])[url].client_load
+            assert load == ClientLoad(3, 0, 1, 0, 1, 1, connections=ANY, memory_used=ANY)
+            assert load.connections
+            assert 10**6 < (load.memory_used or 0) < 10**9
         finally:
             responses.cancel()
+            renewals.cancel()
             has_ended.set()

@@ -156,7 +156,10 @@ class Observations:
     def evidence(self) -> list[MemberEvidence]:
         """Return what is known about each of the stack's members, except those that the cluster does not list."""
         return [
-            self._get_evidence(managed.identity)
+            replace(
+                self._get_evidence(managed.identity),
+                instance_type=managed.launch_settings.get("InstanceType", ""),
+            )
             for managed in self.state.members
             if not self.view or self.view.find_member_by_url(managed.identity.peer_url)
         ]

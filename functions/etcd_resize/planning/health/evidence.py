@@ -6,10 +6,11 @@ This module does no I/O. The module ``causes`` explains members that are not hea
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
+from etcd_resize.etcd.tuning import estimate_usable_memory_bytes
 from etcd_resize.model.health_history import HealthHistory, MemberHistory
 from etcd_resize.model.instance_status import DATABASE_FILE, WAL_FILES, InstanceStatus
 from etcd_resize.model.load import ClientLoad
@@ -19,7 +20,9 @@ from etcd_resize.model.report import MemberFigures
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.load import (
     RESERVED_FILES,
+    describe_memory_usage,
     find_overload,
+    is_memory_exhausted_for_unknown_reason,
     is_running_out_of_files,
     is_starved,
 )
@@ -36,7 +39,9 @@ SLOW_FSYNCS_FOR_WARNING = 5
 """The number of recent slow fsyncs from which the report warns, even if the member is healthy."""
 DISK_HELP = "docs/incidents/disk-full.md"
 DELETED_FILES_HELP = "docs/incidents/deleted-files.md"
-MEMORY_REMEDY = "replace it with an InstanceType that has more memory"
+MEMORY_REMEDY = (
+    "unless a client leaks watches or connections, replace it with an InstanceType that has more memory"
+)
 OPEN_FILES_REMEDY = "find the client that leaks connections. A restart of the member closes them"
 SLOW_VOLUME_REMEDY = "a replacement gets a new volume. If that is slow as well, reduce the clients' writes"
 
@@ -55,6 +60,8 @@ class MemberEvidence:
     history: MemberHistory | None = None
     address: str = ""
     is_learner: bool = False
+    instance_type: str = ""
+    """The type with which the stack has launched the member's instance, or empty if it is unknown."""
 
     @property
     def is_responding(self) -> bool:
@@ -104,7 +111,8 @@ class MemberEvidence:
     @property
     def client_load(self) -> ClientLoad | None:
         """Return what the clients demand of the member, or None if its metrics are unknown."""
-        return self.metrics.client_load if self.metrics else None
+        load = self.metrics.client_load if self.metrics else None
+        return load and replace(load, memory_limit=estimate_usable_memory_bytes(self.instance_type))
 
     @property
     def deleted_files(self) -> tuple[str, ...]:
@@ -245,6 +253,9 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
         yield Problem("read-only", text, "", f"etcd-resize replace {format_command(name)}", member_id)
     if kills := member.status.memory_kills:
         text = f"{name} runs again, but {describe_memory_kills(kills)}"
+        yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
+    elif (load := member.client_load) and is_memory_exhausted_for_unknown_reason(load):
+        text = f"{name} is running out of memory ({describe_memory_usage(load)})"
         yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
     if open_files := member.describe_open_files():
         text = (

@@ -22,6 +22,15 @@ OVERLOAD_REMEDY = (
     "find the client that causes this, and restart or correct it. A new instance would get the same load"
     " (docs/incidents/overloaded-member.md)"
 )
+WATCH_STREAM_BYTES, KEEP_ALIVE_STREAM_BYTES, CONNECTION_BYTES, WATCHER_BYTES = 68_000, 48_000, 44_000, 800
+"""The memory that etcd needs for each of these while they are idle, as measured with etcd 3.6 over TLS."""
+HIGH_MEMORY_FRACTION, EXHAUSTED_MEMORY_FRACTION = 0.6, 0.9
+"""A member is running out of memory above the first fraction of its limit if its clients are the cause, because a leak
+keeps growing. Otherwise, only the second fraction counts, because Go collects garbage late while there is room."""
+CLIENT_SHARE_OF_MEMORY = 0.25
+"""The clients are the cause if their load explains this share of the memory in use. Garbage can double that memory."""
+SUSPECTED_LEAK_FRACTION = 0.1
+"""A kill closes all streams and connections, so afterwards a load that needs this fraction of the limit is suspect."""
 RESERVED_FILES = 150
 """etcd keeps this many file descriptors for its own files, and accepts no client that would need one of them."""
 NEARLY_ALL_FILES_FRACTION = 0.8
@@ -60,7 +69,72 @@ def describe_excessive_load(load: ClientLoad | None) -> str:
         (load.leases, MAX_LEASES, "about {:,} leases"),
         (load.pending_writes, MAX_PENDING_WRITES, "{:,} pending writes"),
     )
-    return " and ".join(text.format(count) for count, limit, text in figures if count and count > limit)
+    clauses = [text.format(count) for count, limit, text in figures if count and count > limit]
+    if _is_memory_filled_by_clients(load):
+        # The watchers can be both too many and the largest consumer of memory.
+        largest = describe_largest_load(load)
+        clauses = [*(clause for clause in clauses if clause != largest), largest]
+        return f"{' and '.join(clauses)}, and is running out of memory ({describe_memory_usage(load)})"
+    return " and ".join(clauses)
+
+
+def _estimate_memory_by_load(load: ClientLoad) -> dict[str, int]:
+    """Return the bytes that each kind of load needs, by a text such as "20,000 watch streams"."""
+    figures = (
+        (load.watch_streams, WATCH_STREAM_BYTES, "{:,} watch streams"),
+        (load.keep_alive_streams, KEEP_ALIVE_STREAM_BYTES, "{:,} streams that keep leases alive"),
+        (load.connections, CONNECTION_BYTES, "about {:,} connections"),
+        (load.watchers, WATCHER_BYTES, "{:,} watchers"),
+    )
+    return {text.format(count): count * size for count, size, text in figures if count}
+
+
+def _estimate_client_memory(load: ClientLoad) -> int:
+    return sum(_estimate_memory_by_load(load).values())
+
+
+def _get_used_memory(load: ClientLoad) -> int:
+    """Return the bytes that etcd has allocated, or those that its clients need if it has not reported that."""
+    return load.memory_used or _estimate_client_memory(load)
+
+
+def _is_memory_filled_by_clients(load: ClientLoad) -> bool:
+    used = _get_used_memory(load)
+    return (
+        load.memory_limit is not None
+        and used >= HIGH_MEMORY_FRACTION * load.memory_limit
+        and _estimate_client_memory(load) >= CLIENT_SHARE_OF_MEMORY * used
+    )
+
+
+def is_memory_exhausted_for_unknown_reason(load: ClientLoad) -> bool:
+    """Return whether etcd has allocated nearly all memory, although its streams and connections need little of it.
+
+    If etcd has far more memory than its limit, the instance has been given another type, so its limit is unknown.
+    """
+    if load.memory_used is None or load.memory_limit is None or _is_memory_filled_by_clients(load):
+        return False
+    return EXHAUSTED_MEMORY_FRACTION <= load.memory_used / load.memory_limit <= 1 / EXHAUSTED_MEMORY_FRACTION
+
+
+def may_have_filled_memory(load: ClientLoad) -> bool:
+    """Return whether a load is large enough to be the suspected cause of a recent kill for lack of memory."""
+    return (
+        load.memory_limit is not None
+        and _estimate_client_memory(load) >= SUSPECTED_LEAK_FRACTION * load.memory_limit
+    )
+
+
+def describe_largest_load(load: ClientLoad) -> str:
+    """Return a text such as "20,000 watch streams" for the load that needs the most memory, if any is known."""
+    sizes = _estimate_memory_by_load(load)
+    return max(sizes, key=sizes.__getitem__, default="")
+
+
+def describe_memory_usage(load: ClientLoad) -> str:
+    """Return a clause that says how much of its memory a member uses. Its limit must be known."""
+    used, limit = (size / 1024**3 for size in (_get_used_memory(load), load.memory_limit or 0))
+    return f"etcd uses about {used:.2f} of the {limit:.2f} GiB that its instance type has for it"
 
 
 def find_overload(loads: Mapping[str, ClientLoad | None]) -> Problem | None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
 
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
+from etcd_resize.model.member_metrics import parse_member_metrics
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
@@ -146,3 +148,87 @@ def test_excessive_load_is_named_and_the_instance_is_not_blamed(
 def test_ordinary_load_is_not_reported(world: MonitoredStack) -> None:
     world.etcd.metrics[world.etcd.members[2].id] = {"client_load": ClientLoad(20_000, 100, 20_000, 200)}
     assert run_status(world) == ("", "")
+
+
+def set_metrics(world: MonitoredStack, allocated_mb: int | None, series: Mapping[str, int]) -> None:
+    """Give etcd-3 the load that a page of metrics shows. Its resident memory always includes a large database."""
+    values = {**series, "process_resident_memory_bytes": 1_800_000_000}
+    if allocated_mb is not None:
+        values["go_memstats_sys_bytes"] = (allocated_mb + 900) * 10**6
+        values["go_memstats_heap_released_bytes"] = 900 * 10**6
+    lines = "".join(f"{name} {value}\n" for name, value in values.items())
+    metrics = parse_member_metrics(f'\netcd_server_id{{server_id="a"}} 1\n{lines}')
+    assert metrics
+    world.etcd.metrics[world.etcd.members[2].id] = {"client_load": metrics.client_load}
+
+
+STREAMS, WATCHERS = "etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_watcher_total"
+KEEP_ALIVES_STARTED = 'grpc_server_started_total{grpc_method="LeaseKeepAlive",grpc_type="bidi_stream"}'
+KEEP_ALIVES_ENDED = 'grpc_server_handled_total{grpc_code="OK",grpc_method="LeaseKeepAlive"}'
+
+
+@pytest.mark.parametrize(
+    ("allocated_mb", "series", "figure"),
+    [
+        (1400, {STREAMS: 20_000, WATCHERS: 20_000}, "20,000 watch streams"),
+        (None, {STREAMS: 20_000, WATCHERS: 20_000}, "20,000 watch streams"),
+        (1750, {STREAMS: 9_000}, "9,000 watch streams"),
+        (
+            1400,
+            {KEEP_ALIVES_STARTED: 90_000, KEEP_ALIVES_ENDED: 62_000},
+            "28,000 streams that keep leases alive",
+        ),
+        (1400, {"process_open_fds": 30_000, STREAMS: 10}, "about 30,000 connections"),
+    ],
+)
+def test_load_that_fills_the_memory_is_named_unless_the_instance_is_large(
+    world: MonitoredStack, allocated_mb: int | None, series: Mapping[str, int], figure: str
+) -> None:
+    set_metrics(world, allocated_mb, series)
+    text, command = run_status(world)
+    assert f"etcd-3 has {figure}, and is running out of memory" in text
+    assert (len(text.splitlines()), command) == (1, "")
+    large = MonitoredStack(settings={"InstanceType": "t4g.large"})
+    set_metrics(large, allocated_mb, series)
+    assert run_status(large) == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("allocated_mb", "series"),
+    [
+        pytest.param(80, {STREAMS: 200, WATCHERS: 20_000}, id="cached pages and shared streams"),
+        pytest.param(None, {STREAMS: 200, WATCHERS: 20_000}, id="unknown allocation"),
+        pytest.param(1400, {STREAMS: 200}, id="garbage below Go's memory limit"),
+        pytest.param(700, {STREAMS: 10_000}, id="many streams that fit"),
+        pytest.param(80, {KEEP_ALIVES_STARTED: 90_000, KEEP_ALIVES_ENDED: 89_990}, id="closed streams"),
+        pytest.param(6000, {STREAMS: 200}, id="instance type changed outside the stack"),
+    ],
+)
+def test_memory_that_the_clients_do_not_fill_is_fine(
+    world: MonitoredStack, allocated_mb: int | None, series: Mapping[str, int]
+) -> None:
+    set_metrics(world, allocated_mb, series)
+    assert run_status(world) == ("", "")
+
+
+def test_exhausted_memory_is_reported_without_blaming_a_small_load(world: MonitoredStack) -> None:
+    set_metrics(world, 1750, {STREAMS: 200})
+    text, command = run_status(world)
+    assert text.startswith("etcd-3 is running out of memory (etcd uses about 1.63 of the 1.75 GiB")
+    assert command == "replace --all InstanceType=t4g.medium"
+
+
+@pytest.mark.parametrize("is_serving", [True, False])
+@pytest.mark.parametrize("streams", [10, 3_000, 20_000])
+def test_no_replacement_is_advised_after_a_kill_if_a_leak_may_fill_it_again(
+    world: MonitoredStack, streams: int, *, is_serving: bool
+) -> None:
+    if not is_serving:
+        world.stop_etcd(2)
+    world.agent_answers.setdefault("etcd-2", {})["memory_kills"] = 2
+    set_metrics(world, None, {STREAMS: streams})
+    text, command = run_status(world)
+    replacement = f"replace {'--all' if is_serving else 'etcd-2'} InstanceType=t4g.medium"
+    assert "watch" in text
+    assert command == (replacement if streams == 10 else "")
+    assert (f"Otherwise, run etcd-resize {replacement}" in text) == (streams == 3_000)
