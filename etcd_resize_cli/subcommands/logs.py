@@ -35,8 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="provider",
         type=_parse_log_source,
         metavar="MEMBER|FUNCTION",
-        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}."
-        f" The older names {', '.join(PHYSICAL_NAME_SUFFIXES.values())} work, too",
+        help=f"a member like etcd-2, or a function (default: %(default)s): {functions}",
     )
     parser.add_argument(
         "--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)"

@@ -23,6 +23,8 @@ PAGE_FILE = ROOT / COMMANDS_PAGE
 NOTES_FILE = Path(__file__).with_name("commands.md.in")
 CLOSING_NOTES_NAME = "after the global options"
 """The name of the part of the notes with which the page ends."""
+MIN_WORDS_FOR_LINK = 9
+"""A shorter description of an argument is easier to read again than to look up."""
 
 
 def render_page() -> str:
@@ -36,12 +38,14 @@ def render_page() -> str:
     deploy_options = _render_arguments(
         [action for action in subcommands["deploy"]._actions if {*action.option_strings} - global_options]
     )
+    first_uses: dict[str, str] = {}
     for name, parser in subcommands.items():
         arguments = [action for action in parser._actions if global_options.isdisjoint(action.option_strings)]
         heading = f"{'###' if ' ' in name else '##'} {name}"
         items = _render_arguments(arguments)
         if name != "deploy":
             items = items.replace(deploy_options, "- the options of [`deploy`](#deploy)")
+        items = _link_repeated_arguments(items, name, first_uses)
         blocks += [heading, parser.description or "", items, notes.pop(name, "")]
     blocks += ["## Global options", _render_arguments(root._actions), notes.pop(CLOSING_NOTES_NAME)]
     if notes:
@@ -78,6 +82,22 @@ def _render_arguments(actions: list[argparse.Action]) -> str:
         for action in sorted(actions, key=lambda action: bool(action.option_strings))
         if action.help != argparse.SUPPRESS and not isinstance(action, argparse._SubParsersAction)
     )
+
+
+def _link_repeated_arguments(items: str, subcommand: str, first_uses: dict[str, str]) -> str:
+    """Replace each long description of an argument that an earlier subcommand has, too, with a link to that one.
+
+    ``first_uses`` has the first subcommand of each item, and gains the new items.
+    """
+    lines = []
+    for item in items.splitlines():
+        invocation, _, description = item.partition("`: ")
+        first = first_uses.setdefault(item, subcommand)
+        is_repeated = first != subcommand and len(description.split()) >= MIN_WORDS_FOR_LINK
+        lines.append(
+            f"{invocation}`: as for [`{first}`](#{first.replace(' ', '-')})" if is_repeated else item
+        )
+    return "\n".join(lines)
 
 
 def _format_invocation(action: argparse.Action) -> str:

@@ -26,17 +26,13 @@ HOURLY_COPIES_PRICE = (
 PAGE_HEADER = """\
 # Costs
 
-This page estimates what a cluster with the default parameters costs per month. It uses AWS's list prices for
-us-east-1 without the free tier, and assumes a database of 1 GB.
-
-[A preview with `--dry-run`](../guides/resizing.md#preview-a-change) estimates the costs of your own parameters, with
-the same assumptions.
+These monthly estimates are for the default parameters and a database of 1 GB, at AWS's list prices for us-east-1
+without the free tier. [A preview](../guides/resizing.md#preview-a-change) estimates the costs of your own parameters.
 """
 EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
-an expired snapshot as an older object version. The cost of storing and uploading them grows with the size of the
-database, and with their frequency.
+an expired snapshot. Their cost grows with the size of the database.
 
 ## What is not included
 
@@ -53,11 +49,10 @@ ALL_METRICS_SECTION = """
 ## CloudWatchMetrics=all
 
 CloudWatch charges for a custom metric only in the hours in which it receives values. By default, the stack sends
-most metrics only while their value can make an alarm fire. The metric behind an alarm such as `DiskAlarm` therefore
-costs nothing while the cluster is healthy.
+most metrics only while their value can make an alarm fire, so they cost nothing in a healthy cluster.
 
-With `CloudWatchMetrics=all`, the stack sends all metrics all the time, including those of each member, and creates a
-dashboard. The metrics and the dashboard then cost ${:.2f} a month for {} members, and ${:.2f} for {} members.
+With `CloudWatchMetrics=all`, the stack always sends all metrics, and creates a dashboard.
+Together, they cost ${:.2f} a month for {} members, and ${:.2f} for {} members.
 """
 
 
