@@ -17,6 +17,7 @@ from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud import denials, outages
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
 """How long to wait for a Lambda function's response. This exceeds Lambda's maximum run time."""
@@ -29,6 +30,8 @@ RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts
 """The configuration for all other services. It retries often, because CloudFormation throttles requests."""
 FAILED_ZONE_ATTEMPTS = 3
 """How often a call is attempted that fails because of the instance's zone. A repair must not wait for that zone."""
+EXPIRED_CREDENTIALS_ATTEMPTS = 2
+"""How often a call is attempted with expired credentials. One retry lets botocore refresh them, if it can."""
 
 
 def _limit_retries_in_failed_zone(
@@ -41,6 +44,14 @@ def _limit_retries_in_failed_zone(
         if attempts >= FAILED_ZONE_ATTEMPTS and code in {INSUFFICIENT_CAPACITY_CODE, "InternalError"}
         else None
     )
+
+
+def _limit_retries_with_expired_credentials(
+    attempts: int, response: tuple[Any, Any] | None, **_: object
+) -> bool | None:
+    """Handle botocore's event ``needs-retry``, so that the command reports expired credentials without delay."""
+    code = response[1].get("Error", {}).get("Code") if response else None
+    return False if attempts >= EXPIRED_CREDENTIALS_ATTEMPTS and code in EXPIRED_CREDENTIALS_CODES else None
 
 
 def _get_lambda_read_retry_delay(
@@ -94,6 +105,11 @@ class Account:
         config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)
         client.meta.events.register("needs-retry", outages.get_outage_retry_delay)
+        # This must run before botocore's own handler, which is registered for the service's event.
+        client.meta.events.register_first(
+            f"needs-retry.{client.meta.service_model.service_id.hyphenize()}",
+            _limit_retries_with_expired_credentials,
+        )
         if service == "s3":
             client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         if service == "ec2":

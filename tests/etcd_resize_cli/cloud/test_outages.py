@@ -65,11 +65,14 @@ def test_first_call_fails_quickly_and_a_wait_after_two_minutes(aws: ScriptedAws)
     assert 120 <= aws.clock.now < 140
 
 
-def test_wait_does_not_retry_a_rejection(aws: ScriptedAws) -> None:
-    aws.respond = lambda _: build_error("ExpiredToken")
+@pytest.mark.parametrize(("code", "attempts"), [("InvalidClientTokenId", 1), ("ExpiredToken", 2)])
+def test_wait_retries_a_rejection_only_to_refresh_the_credentials(
+    aws: ScriptedAws, code: str, attempts: int
+) -> None:
+    aws.respond = lambda _: build_error(code)
     with pytest.raises(ClientError):
         poll_until(lambda: describe_stack(Account(), "etcd") is None, 600)
-    assert len(aws.requests) == 1
+    assert len(aws.requests) == attempts
 
 
 def test_wait_retries_a_function_only_if_that_has_met_an_outage(aws: ScriptedAws) -> None:
