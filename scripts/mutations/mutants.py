@@ -95,11 +95,12 @@ class Mutant:
 def iter_mutants(module: Path, source: str) -> Iterator[Mutant]:
     """Yield the mutants of a module's functions, except for those that only change the text of an f-string."""
     nodes, provider = [*ast_nodes(get_ast(source))], OperatorProvider()
-    for operator in (
+    operators: list[Any] = [
         DisableCondition(),
         RemoveStatement(),
         *(provider[name]() for name in _COSMIC_RAY_OPERATORS),
-    ):
+    ]
+    for operator in operators:
         places = ((node, start[0]) for node in nodes for start, _ in operator.mutation_positions(node))
         for occurrence, (node, line) in enumerate(places):
             if node.search_ancestor("funcdef") and not node.search_ancestor("fstring", "parameters"):

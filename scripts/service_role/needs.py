@@ -39,6 +39,7 @@ PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         "PublicIpDnsHostnameTypeSpecification": ("ec2:ModifyPublicIpDnsNameOptions",),
         "SecondaryPrivateIpAddressCount": ("ec2:*ssignPrivateIpAddresses",),
     },
+    "AWS::EC2::SecurityGroup": {"MaxRules": ("ec2:*SecurityGroupAttribute",)},
     "AWS::EC2::VPCEndpoint": {
         "ServiceNetworkArn": ("vpc-lattice:*",),
         "ServiceRegion": ("vpce:AllowMultiRegion",),
@@ -55,6 +56,7 @@ PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         "CodeSigningConfigArn": ("lambda:PutFunctionCode*", "lambda:DeleteFunctionCode*", "lambda:GetCode*"),
         "FileSystemConfigs": ("elasticfilesystem:*", "s3files:*"),
         "KmsKeyArn": ("kms:*",),
+        "PackageType": ("ecr:*",),
         "PublishToLatestPublished": ("lambda:PublishVersion",),
         "RecursiveLoop": ("lambda:PutFunctionRecursionConfig",),
         "ReservedConcurrentExecutions": ("lambda:PutFunctionConcurrency", "lambda:DeleteFunctionConcurrency"),
@@ -70,6 +72,7 @@ PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     },
     "AWS::Route53::HostedZone": {
         "HostedZoneFeatures": ("route53:UpdateHostedZoneFeatures",),
+        "HostedZoneTier": ("route53:UpdateHostedZoneTier",),  # This property is a part of HostedZoneConfig.
         "QueryLoggingConfig": ("route53:CreateQueryLoggingConfig", "route53:DeleteQueryLoggingConfig"),
     },
     "AWS::S3::Bucket": {
@@ -78,6 +81,7 @@ PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         "AccessControl": ("s3:PutBucketAcl", "s3:PutObjectAcl"),
         "AnalyticsConfigurations": ("s3:PutAnalyticsConfiguration", "s3:DeleteBucketAnalyticsConfiguration"),
         "CorsConfiguration": ("s3:PutBucketCORS", "s3:DeleteBucketCors"),
+        "DefaultStorageClass": ("s3:PutBucketDefaultStorageClass",),
         "IntelligentTieringConfigurations": ("s3:PutIntelligentTieringConfiguration",),
         "InventoryConfigurations": ("s3:PutInventoryConfiguration",),
         "LoggingConfiguration": ("s3:PutBucketLogging",),

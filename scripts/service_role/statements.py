@@ -57,6 +57,11 @@ FOREIGN_RESOURCES_BY_ACTION = {
 EXCLUDED_ACTIONS = {"iam:PassRole", "iam:DeleteRolePermissionsBoundary"}
 """The actions that are never generated. role.yaml.in lists the roles that may be passed, and nothing may remove the
 boundary."""
+OPTIONAL_READS = {"ec2:DescribeInstanceStatus", "s3:GetBucketDefaultStorageClass"}
+"""The reads that AWS's schemas have gained since the last required revision of the role.
+
+It is unknown whether AWS's handlers insist on them, so the playground demands them only if a test asks for that.
+"""
 STACK_TAG_CONDITION: Conditions = {"Null": {"aws:ResourceTag/aws:cloudformation:stack-id": "false"}}
 """The condition that limits an action to resources which CloudFormation has created.
 
@@ -159,7 +164,7 @@ def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict
     """
     entries: dict[str, dict[str, Any]] = {}
     for permission in sorted(permissions, key=lambda permission: (permission.type, permission.action)):
-        if permission.action in EXCLUDED_ACTIONS or permission.action in FOREIGN_RESOURCES_BY_ACTION:
+        if permission.action in {*EXCLUDED_ACTIONS, *FOREIGN_RESOURCES_BY_ACTION, *OPTIONAL_READS}:
             continue
         arn_format = ARN_FORMATS.get(PARENT_RESOURCE_TYPES.get(permission.type, permission.type), "").replace(
             "${AWS::AccountId}", "{account}"

@@ -39,7 +39,7 @@ class _LimitedLoader(yaml.SafeLoader):
 
     levels = values = 0
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         self.levels += 1
         self.values += 1
         if self.levels > MAX_NESTING_DEPTH or self.values > MAX_NODES:
