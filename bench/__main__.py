@@ -27,6 +27,7 @@ from bench.rounds import measure_cluster_growths
 from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools
+from scripts.release import read_version
 
 STEAL_WARNING_PERCENT = 10
 RESIZE_LINE = "round {round}, {way}: {seconds:.1f} s, CPU time {processor_seconds:.1f} s"
@@ -87,6 +88,7 @@ def write_result(
     """Summarize the measurements, write the summary to a JSON file, and return it."""
     output = summarize_growth_measurements(growths) | {
         "day": time.strftime("%Y-%m-%d"),
+        "release": read_version(),
         "machine": describe_host_hardware(),
         "etcd": etcd_version,
         "commands": summarize_command_measurements(resizes) if resizes else None,

@@ -42,6 +42,7 @@ from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load import client_bundle
 from playground.load.world import PRODUCTION_PARAMETERS, World
+from scripts.release import read_version
 from scripts.tools.debian import UnavailableError, run_command
 from scripts.tools.etcd import run_go_build
 
@@ -342,7 +343,7 @@ def _render_report(measurements: Sequence[Measurement], options: argparse.Namesp
     """Return the table of the results, after the sentences that say how they were measured."""
     steps = " → ".join("`replace --all`" if step == REPLACE_STEP else step for step in options.steps)
     return [
-        f"Measured on {time.strftime('%Y-%m-%d')} with etcd {etcd}, on {describe_host_hardware()}.",
+        f"Measured with release {read_version()} and etcd {etcd}, on {describe_host_hardware()}.",
         f"The figures are totals of {options.rounds} round{'s' * (options.rounds > 1)} of {INITIAL_SIZE} → {steps}.",
         f"Each change of DNS was pending for {options.pending_seconds} seconds.",
         "The history was compacted before each step.",

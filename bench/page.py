@@ -161,7 +161,7 @@ def format_rows(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[st
 def _render_table(
     result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]]
 ) -> list[str]:
-    setting = f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}."
+    setting = f"Measured with release {result['release']} and etcd {result['etcd']}, on {result['machine']}."
     return [f"{setting} Figures are medians, with the range in parentheses.", "", *format_rows(header, rows)]
 
 

@@ -33,6 +33,7 @@ from etcd_resize.model.serialization import to_dict, to_json
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from playground.host import tools
 from playground.host.waiting import wait_until
+from scripts.release import read_version
 from tests.support.processes.etcd import EtcdProcess, try_read_view
 from tests.support.processes.tls import Issuer
 
@@ -202,7 +203,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(f"listing {count} snapshots", flush=True)
             listings = [measure_usage(partial(testbed.list_snapshots, count)) for _ in range(options.rounds)]
             rows.append((f"list of {count:,} snapshots", "health function", *format_cells(listings)))
-    print(f"Measured on {describe_host_hardware()}.", *format_rows(TABLE_HEADER, rows), sep="\n")
+    print(
+        f"Measured with release {read_version()}, on {describe_host_hardware()}.",
+        *format_rows(TABLE_HEADER, rows),
+        sep="\n",
+    )
     if any(
         run.lambda_seconds > MAX_LAMBDA_SECONDS or (run.peak_megabytes or 0) >= FUNCTION_MEGABYTES
         for run in function_runs

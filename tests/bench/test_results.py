@@ -45,7 +45,7 @@ def test_medians_are_compared_so_an_outlier_is_ignored() -> None:
     )["growths"]
     assert row["reached"]
     table = render_growth_table(
-        {"growths": [row], "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
+        {"growths": [row], "release": "0.9.0", "machine": "2 cores", "etcd": "3.6.17"}
     )
     assert (
         "| 6.0 (6.0 to 30.0) | 6.8 (6.8 to 40.0) | **1.13** | 0.30 (0.30 to 0.30) | 0.20 (0.20 to 3.00) |"
@@ -79,7 +79,7 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
         *build_measurements("0.7.0", (30, 0.6), megabytes=2000),
     ]
     result = summarize_growth_measurements(growths) | {
-        "day": "2026-12-20",
+        "release": "0.9.0",
         "machine": "2 cores",
         "etcd": "3.6.17",
     }
@@ -105,7 +105,7 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     )
     assert commands["reached"] is reached
     assert bool(render_analysis({"commands": commands})) is not reached
-    run_details = {"commands": commands, "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
+    run_details = {"commands": commands, "release": "0.9.0", "machine": "2 cores", "etcd": "3.6.17"}
     ((marker, table),) = render_tables(summarize_growth_measurements([]) | run_details).items()
     page = PAGE_FILE.read_text(encoding="utf-8")
     before, _, after = replace_between_markers(page, table, marker).partition(COMMAND_TABLE_MARKER)
@@ -135,7 +135,7 @@ def test_restore_reports_the_ratio_of_the_gaps_and_a_lack_of_memory(
         ]
     )
     ((marker, lines),) = render_tables(
-        {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
+        {"restores": restores, "release": "0.9.0", "machine": "2 cores", "etcd": "3.6.17"}
     ).items()
     assert any(line.endswith(f"| 8.0 (7.0 to 20.0) | {ratio} | 16.0 (16.0 to 16.0) |") for line in lines)
     analysis = render_analysis({"restores": restores})
