@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 from rich.table import Table
 from rich.text import Text
 
+from playground.host.tools import ROOT
 from scripts.release import read_version
 
 
@@ -53,6 +55,7 @@ def serialize_results(rows: Sequence[FaultResult], *, version: str, seconds: flo
     executed = [row for row in rows if row.held is not None]
     return {
         "release": read_version(),
+        "commit": _describe_commit(),
         "version": version,
         "seconds": round(seconds, 1),
         "held": sum(row.held is True for row in rows),
@@ -63,6 +66,13 @@ def serialize_results(rows: Sequence[FaultResult], *, version: str, seconds: flo
         "failed": sum(row.failed for row in executed),
         "faults": [asdict(row) for row in rows],
     }
+
+
+def _describe_commit() -> str:
+    """Return the short ID of the checkout's commit, followed by ``-dirty`` if a file has changed since."""
+    command = ["git", "describe", "--always", "--dirty", "--exclude=*"]
+    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    return process.stdout.strip() or "an unknown commit"
 
 
 def write_results(rows: Sequence[FaultResult], file: Path, *, version: str, seconds: float) -> None:

@@ -67,14 +67,19 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     monkeypatch.setattr(promises, "PAGE_PATH", page)
     row = {"seconds": 2.0, "acked": 1, "lost": 0, "failed": 0, "held": True}
     rows = [{**row, "name": fault.name} for fault in FAULTS]
-    run = {"release": read_version(), "version": "3.5.99", "seconds": 9.0}
-    first.write_text(json.dumps({**run, "faults": [{**rows[0], "held": False}, *rows[1:5]]}))
+    run = {"release": read_version(), "commit": "bbbbbbb", "version": "3.5.99", "seconds": 9.0}
+    first.write_text(
+        json.dumps({**run, "commit": "aaaaaaa", "faults": [{**rows[0], "held": False}, *rows[1:5]]})
+    )
     second.write_text(json.dumps({**run, "faults": [rows[0], *rows[5:]]}))
     assert promises.main([str(first), str(second)]) == 0
     assert (
         f"etcd 3.5.99, {len(rows)} tests ran in 18 seconds: {len(rows)} passed, 0 failed" in page.read_text()
     )
-    assert f"Passed only when repeated: `{rows[0]['name']}`." in page.read_text()
+    assert (
+        f"Passed only when repeated: `{rows[0]['name']}` (failed at aaaaaaa, passed at bbbbbbb)."
+        in page.read_text()
+    )
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
     second.write_text(json.dumps({**run, "release": "0.9.0", "faults": rows}))
