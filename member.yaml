@@ -142,7 +142,7 @@ Resources:
           - !GetAtt GreenInterface.PrimaryPrivateIpAddress
       Settings: !Ref Settings
 
-  UserData1: # A response is limited to 4 KB, and AWS documents no maximum length for the token in a presigned URL.
+  UserData1: # A response is limited to 4 KB, and the session token in a presigned URL alone can have 4,096 bytes.
     Type: Custom::EtcdMember
     Properties:
       ServiceToken: !Ref Provider
