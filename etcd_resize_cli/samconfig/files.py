@@ -8,15 +8,16 @@ import math
 import os.path
 import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import yaml
 
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.input_files import read_small_file
+from etcd_resize_cli.input_files import MAX_FILE_BYTES, read_small_file
 from etcd_resize_cli.samconfig import values
 
 DEFAULT_ENVIRONMENT = "default"
@@ -25,6 +26,10 @@ SUFFIXES = (".toml", ".yaml", ".yml")
 SECTIONS = ("global", "deploy")
 """The sections that ``sam deploy`` reads. A setting of the second replaces that of the first as a whole."""
 OVERRIDES_KEY = "parameter_overrides"
+MAX_YAML_NODES = 30_000
+"""How many names and values a YAML file can have once its aliases are expanded."""
+MAX_INCLUSIONS = 100
+"""How often one value of ``parameter_overrides`` can include a file. Repeated inclusions would multiply the work."""
 
 Value = TypeVar("Value")
 
@@ -55,7 +60,7 @@ class Environment:
         """Parse a setting, which is None if it is absent. Raise CommandError if ``parse`` rejects it."""
         try:
             return parse(self.sections[self._find_section(key)].get(key))
-        except (ValueError, RecursionError) as error:  # A YAML list can contain itself.
+        except (ValueError, RecursionError) as error:  # Aliases and inclusions can nest deeply.
             raise CommandError(f"cannot use {self.describe_location(key)}: {error}") from error
 
     def describe_location(self, key: str) -> str:
@@ -99,23 +104,36 @@ def read_environments(file: Path) -> dict[str, Environment]:
         raise CommandError(f"cannot read {file}: {error}") from error
 
 
-def resolve_overrides(setting: object, parents: tuple[Path, ...] = ()) -> dict[str, str]:
+def resolve_overrides(setting: object) -> dict[str, str]:
     """Return the stack parameters in the value of ``parameter_overrides``, and in the files that it includes.
 
-    ``parents`` holds the included files that have led to this value. As in sam, a path is relative to the last of
-    them, or else to the current folder. Raise ValueError for a value or a file that cannot be used.
+    As in sam, a path is relative to the included file that contains it, or else to the current folder. Raise
+    ValueError for a value or a file that cannot be used.
     """
+    included_sizes: list[int] = []
 
-    def include_file(path: str) -> dict[str, str]:
+    def include_file(parents: tuple[Path, ...], path: str) -> dict[str, str]:
         file = Path(os.path.realpath(parents[-1].parent / path if parents else path))
         if file in parents:
             raise ValueError(f"{file} includes itself")
         try:
-            return resolve_overrides(_read_document(file)[1], (*parents, file))
+            text, document = _read_document(file)
+            included_sizes.append(len(text))
+            _check_inclusions(included_sizes)
+            return values.parse_overrides(document, partial(include_file, (*parents, file)))
         except ValueError as error:
             raise ValueError(f"{file}: {error}") from error
 
-    return values.parse_overrides(setting, include_file)
+    return values.parse_overrides(setting, partial(include_file, ()))
+
+
+def _check_inclusions(sizes: Sequence[int]) -> None:
+    """Raise ValueError if the files that have been included so far, which have these sizes, exceed the limits."""
+    if len(sizes) > MAX_INCLUSIONS or sum(sizes) > MAX_FILE_BYTES:
+        raise ValueError(
+            f"there are more than {MAX_INCLUSIONS} inclusions, or they have more than {MAX_FILE_BYTES:,} characters:"
+            " include each file only once"
+        )
 
 
 def _read_document(file: Path) -> tuple[str, object]:
@@ -160,13 +178,43 @@ def _parse_text(setting: object) -> str:
 class _TextLoader(yaml.SafeLoader):
     """A YAML loader that agrees with sam's, which implements YAML 1.2. In YAML 1.1, ``no`` and ``012`` are no text."""
 
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self._nodes = self._characters = 0
+        """The size of the document so far, in which each alias counts as a copy of its value."""
+        self._sizes: dict[yaml.Node | None, tuple[int, int]] = {}
+        """The nodes and the characters in each complete node."""
+
+    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+        """Parse a node, and reject the document once it is too large. A few nested aliases can stand for gigabytes."""
+        is_alias, nodes_before, characters_before = (
+            self.check_event(yaml.AliasEvent),
+            self._nodes,
+            self._characters,
+        )
+        node = super().compose_node(parent, index)
+        if is_alias and node not in self._sizes:
+            raise ValueError("an alias is a part of its own value")
+        text = node.value if isinstance(node, yaml.ScalarNode) else ""
+        nodes, characters = self._sizes[node] if is_alias else (1, len(text))
+        self._nodes += nodes
+        self._characters += characters
+        if self._nodes > MAX_YAML_NODES or self._characters > MAX_FILE_BYTES:
+            raise ValueError(
+                f"with its aliases expanded, it has more than {MAX_YAML_NODES:,} names and values, or"
+                f" {MAX_FILE_BYTES:,} characters: choose a smaller file"
+            )
+        self._sizes[node] = self._nodes - nodes_before, self._characters - characters_before
+        return node
+
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         """Parse a mapping, and reject a repeated key instead of keeping its last value."""
         node = super().compose_mapping_node(anchor)
-        names = [key.value for key, _ in node.value]
-        for index, (key, _) in enumerate(node.value):
-            if key.value in names[:index]:
+        names = set()
+        for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
+            if key.value in names:
                 raise ValueError(f"{key.value} is there twice (at line {key.start_mark.line + 1})")
+            names.add(key.value)
         return node
 
 

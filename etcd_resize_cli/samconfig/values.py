@@ -12,6 +12,8 @@ from contextlib import suppress
 
 FILE_SCHEME = "file://"
 INCLUDE_KEY = "$include"
+MAX_PARAMETERS, MAX_STRING_LENGTH = 1000, 30_000
+"""The limits of a setting. CloudFormation accepts only 200 parameters, with 4,096 characters in each."""
 _NAME = r"""(?P<name>[A-Za-z0-9]+|"[A-Za-z0-9]+"|'[A-Za-z0-9]+')"""
 _VALUE = r"""(?P<value>"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?P<unquoted>(?:\\.|[^ "\\])+))"""
 _SHORT_FORM_PATTERN = re.compile(rf"\s* {_NAME}={_VALUE}")
@@ -19,12 +21,12 @@ _SHORT_FORM_PATTERN = re.compile(rf"\s* {_NAME}={_VALUE}")
 _LONG_FORM_PATTERN = re.compile(rf"\s+ParameterKey={_NAME},ParameterValue={_VALUE}")
 _LONG_FORM_START_PATTERN = re.compile(r"ParameterKey=(\S+?),ParameterValue=")
 _NUMBER_OR_TIME_PATTERN = re.compile(
-    r"[-+]?(?:[\d_]*\.?[\d_]*(?:e[-+]?\d+)?|0[box][\da-f_]+|\.?inf|\.?nan)|\d{4}-\d\d?-\d\d?[t\s].*",
+    r"[-+]?(?:[\d_]*+\.?[\d_]*+(?:e[-+]?\d+)?|0[box][\da-f_]+|\.?inf|\.?nan)|\d{4}-\d\d?-\d\d?[t\s].*",
     re.IGNORECASE,
 )
 """The unquoted values that sam's parsers may convert, and then format in another way."""
 _QUOTED = "\"[^\"]*\"|'[^']*'"
-_TAG_PATTERN = re.compile(rf"""({_QUOTED}|[^\s="']+)=({_QUOTED}|[^\s="']*)(?: +|\Z)""")
+_TAG_PATTERN = re.compile(rf"""({_QUOTED}|(?<![^\s="'])[^\s="']+)=({_QUOTED}|[^\s="']*)(?: +|\Z)""")
 """One of several tags in a string."""
 
 
@@ -55,6 +57,10 @@ def parse_overrides(setting: object, include_file: Callable[[str], Mapping[str, 
             parameters |= include_file(text.removeprefix(FILE_SCHEME))
         else:
             parameters.update(_split_overrides(text))
+        if len(parameters) > MAX_PARAMETERS:
+            raise ValueError(
+                f"it has more than {MAX_PARAMETERS:,} parameters: keep only those of the template"
+            )
     # Like sam, this removes another pair of quotes for each level of inclusion.
     return {_unquote(name): _unquote(value) for name, value in parameters.items()}
 
@@ -113,6 +119,8 @@ def _flatten(setting: object) -> Iterator[object]:
 
 def _require_string(item: object) -> str:
     if isinstance(item, str):
+        if len(item) > MAX_STRING_LENGTH:
+            raise ValueError(f"a string has more than {MAX_STRING_LENGTH:,} characters: split it into a list")
         return item
     description = "a mapping" if isinstance(item, Mapping) else repr(item)
     raise ValueError(f'{description} is not supported: write a list of strings, like ["Name=Value"]')

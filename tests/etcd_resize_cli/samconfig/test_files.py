@@ -14,7 +14,12 @@ import pytest
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import values
-from etcd_resize_cli.samconfig.files import Environment, find_default_file, read_environments
+from etcd_resize_cli.samconfig.files import (
+    Environment,
+    find_default_file,
+    read_environments,
+    resolve_overrides,
+)
 from etcd_resize_cli.samconfig.selection import list_notes
 from tests.support.checkout.sam_settings import read_with_sam
 
@@ -334,3 +339,31 @@ def test_default_file_is_the_one_that_sam_prefers(tmp_path: Path, monkeypatch: p
     for name in ("samconfig.yml", "samconfig.yaml", "samconfig.toml"):
         write_environment(Path(name), "")
         assert find_default_file() == Path(name)
+
+
+def nest_aliases(first: str, template: str) -> str:
+    """Return a YAML list in which each item repeats the previous one nine times."""
+    items = (f"- &a{number + 1} {template % ','.join([f'*a{number}'] * 9)}\n" for number in range(12))
+    return f"- &a0 {first}\n{''.join(items)}"
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "cause"),
+    [
+        pytest.param("a.yaml", nest_aliases("[A=1]", "[%s]"), "30,000 names and values", id="nested lists"),
+        pytest.param("a.yaml", nest_aliases("{A: 1}", "{<<: [%s]}"), "30,000 names and values", id="merges"),
+        pytest.param(
+            "a.yaml", f"A: [&a {'x' * 9000}{', *a' * 200}]", "1,048,576 characters", id="long alias"
+        ),
+        pytest.param("a.yaml", "&a [A=1, *a]", "its own value", id="cycle"),
+        pytest.param("a.yaml", "? [A]\n: 1", "unhashable key", id="list as a name"),
+        pytest.param("a.toml", "".join(f"A{n} = 1\n" for n in range(1001)), "1,000 parameters", id="names"),
+        pytest.param("a.yaml", "A=1 " * 8000, "30,000 characters", id="string"),
+        pytest.param("a.yaml", "- file://empty.yaml\n" * 101, "100 inclusions", id="inclusions"),
+    ],
+)
+def test_oversized_parameters_file_is_refused(name: str, text: str, cause: str, tmp_path: Path) -> None:
+    (tmp_path / "empty.yaml").touch()
+    (tmp_path / name).write_text(text, encoding="utf-8")
+    with pytest.raises(ValueError, match=cause):
+        resolve_overrides(f"file://{tmp_path / name}")
