@@ -225,8 +225,9 @@ def _plan_member_replacement(
         or _plan_wait_if_any_member_starting(healing)
         or _plan_wait_if_zone_failed(healing, desired)
         or _plan_wait_if_replacement_unsafe(healing.view, desired)
-        or _plan_wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or _plan_wait_if_stack_blocked_or_snapshot_stale(healing, desired)
+        # This comes last, because it promises a replacement that any other obstacle would prevent.
+        or _plan_wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or ReplaceMember(desired)
     )
 

@@ -158,6 +158,12 @@ def test_member_is_replaced_only_if_it_is_the_only_problem(changes: dict[str, An
     assert heal(**changes) == [expected]
 
 
+def test_no_replacement_is_promised_that_would_be_refused() -> None:
+    recent = replace(HOPELESS, started_at=HOPELESS.started_at + 1)
+    assert heal(outage=recent, stack=StackDescription("UPDATE_ROLLBACK_COMPLETE", role="role")) == ["stack"]
+    assert heal(outage=recent, snapshot_age_ratio=1.1) == ["snapshot"]
+
+
 def test_no_member_is_replaced_during_a_downgrade() -> None:
     view = build_view(ONE_SILENT)
     leader = replace(view.members[0], health=replace(view.members[0].health, downgrade_target="3.5"))
