@@ -301,7 +301,7 @@ class StackChanger:
             self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
         )
         before = pending_stack.parameters
-        drift = Drift.from_update(self.name, before, requested)
+        drift = Drift.from_update(self.name, before, requested, is_preview=self.dry_run)
         # A restore that only has members left to replace must not be repeated, because that would discard new writes.
         note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +22,8 @@ from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
 
 USER_SETTINGS = ("region", "role_arn", "tags", "notification_arns", OVERRIDES_KEY)
 """The settings which show that an environment is in use. The shipped samconfig file has none of them."""
+_ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
+"""The ID of the account in an ARN."""
 
 
 @dataclass(frozen=True)
@@ -31,14 +34,19 @@ class Drift:
     after: Mapping[str, str]
     """All parameters after the change."""
     changed: Mapping[str, str]
+    is_preview: bool = False
+    """Whether the change belongs to a dry run, and so is not made."""
 
     @classmethod
-    def from_update(cls, stack: str, before: Mapping[str, str], requested: Mapping[str, str]) -> Self:
+    def from_update(
+        cls, stack: str, before: Mapping[str, str], requested: Mapping[str, str], *, is_preview: bool = False
+    ) -> Self:
         """Compare the ``requested`` parameters with the previous ones, which are empty for a new stack."""
         after = {**before, **requested}
         # Resetting the parameter for automatic replacements replaces no member, so it needs no warning.
         after.pop(AUTOMATIC_REPLACEMENT_PARAMETER, None)
-        return cls(stack, after, {name: value for name, value in after.items() if value != before.get(name)})
+        changed = {name: value for name, value in after.items() if value != before.get(name)}
+        return cls(stack, after, changed, is_preview)
 
     def describe_for_terraform(self, request: Mapping[str, Any]) -> Iterator[str]:
         """Yield a warning if Terraform manages the stack, both before and after the change.
@@ -50,7 +58,7 @@ class Drift:
             and hcl.MANAGED_BY_PARAMETER not in self.changed
             and (lines := hcl.format_changed_arguments(request, self.changed))
         ):
-            yield _format_warning(f"Terraform manages {self.stack}, and its next apply", "set", lines)
+            yield self._format_warning(f"Terraform manages {self.stack}, and its next apply", "set", lines)
 
     def describe_for_samconfig(self, options: GlobalOptions, region: str) -> Iterator[str]:
         """Yield a warning for each environment of the user's samconfig file that would undo the change.
@@ -74,13 +82,21 @@ class Drift:
         differing = _select_differing(self.after, overrides)
         if not (undone := {name: value for name, value in differing.items() if name in self.changed}):
             return
-        yield _format_warning(
+        yield self._format_warning(
             f"{environment.file} also sets {', '.join(undone)}, so the next sam deploy",
             f"commit this line as {environment.describe_location(OVERRIDES_KEY)}",
             [environment.format_overrides_line(overrides | undone)],
         )
         if remaining := {name: value for name, value in differing.items() if name not in undone}:
             yield f"That line still differs from the stack, which has {_format_values(remaining)}"
+
+    def _format_warning(self, deployment: str, instruction: str, lines: Sequence[str]) -> str:
+        effect = (
+            "would undo this change. If you make it"
+            if self.is_preview
+            else "will undo this change. To keep it"
+        )
+        return "\n".join([f"Warning: {deployment} {effect}, {instruction}:", *lines])
 
 
 def print_samconfig_note(stack: Stack, options: GlobalOptions, region: str) -> None:
@@ -98,13 +114,28 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
     if is_terraform or stack.is_changing or not stack.has_cluster:
         return ""
     with suppress(CommandError):  # The command does not need the file.
-        for environment in selection.find_environments_of_stack(options, stack.name, region):
-            is_in_use = any(environment.parse_setting(key, bool) for key in USER_SETTINGS)
-            # Another profile may lead to a stack of the same name in another account.
-            has_profile = environment.get_text("profile") in {"", selection.get_profile(options)}
-            if is_in_use and has_profile and (note := _describe_differences(stack, environment, options)):
+        notes = [
+            (environment, _describe_differences(stack, environment, options))
+            for environment in selection.find_environments_of_stack(options, stack.name, region)
+            if _may_deploy_stack(environment, stack, options)
+        ]
+        # Without a profile, the credentials choose the account. If one environment describes this stack, the others
+        # are for stacks of the same name in other accounts.
+        is_described = any(environment.parse_overrides() for environment, note in notes if not note)
+        for environment, note in notes:
+            if note and (environment.get_text("profile") or not is_described):
                 return note
     return ""
+
+
+def _may_deploy_stack(environment: Environment, stack: Stack, options: GlobalOptions) -> bool:
+    """Return whether an environment is in use, and neither its profile nor its role may lead to another account."""
+    accounts = {*_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}")}
+    return (
+        any(environment.parse_setting(key, bool) for key in USER_SETTINGS)
+        and environment.get_text("profile") in {"", selection.get_profile(options)}
+        and len(accounts) <= 1
+    )
 
 
 def _describe_differences(stack: Stack, environment: Environment, options: GlobalOptions) -> str:
@@ -149,10 +180,6 @@ def _select_differing(parameters: Mapping[str, str], overrides: Mapping[str, str
     return {
         name: parameters[name] for name, value in overrides.items() if parameters.get(name, value) != value
     }
-
-
-def _format_warning(deployment: str, instruction: str, lines: Sequence[str]) -> str:
-    return "\n".join([f"Warning: {deployment} will undo this change. To keep it, {instruction}:", *lines])
 
 
 def _format_values(parameters: Mapping[str, str]) -> str:

@@ -142,3 +142,33 @@ def test_status_prints_the_note_on_standard_error(
         f"from 1 to 5. To preview that, run {program} deploy --config-env default --dry-run\n"
         in capsys.readouterr().err
     )
+
+
+@pytest.mark.parametrize(
+    ("development", "production", "noted"),
+    [
+        ('parameter_overrides = "ClusterSize=3"', "", ""),
+        ('parameter_overrides = "ClusterSize=1"', "", "dev"),
+        ('region = "eu-west-1"', "", "prod"),
+        ('parameter_overrides = "ClusterSize=3"', 'profile = "default"', "prod"),
+        (f'{RESIZED}\nrole_arn = "arn:aws:iam::222222222222:role/etcd-resize"', "", "prod"),
+    ],
+)
+def test_note_skips_the_environments_of_other_accounts(
+    development: str, production: str, noted: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("AWS_PROFILE", raising=False)
+    Path("samconfig.toml").write_text(
+        f'[dev.deploy.parameters]\nstack_name = "etcd"\n{development}\n'
+        f'[prod.deploy.parameters]\nstack_name = "etcd"\n{RESIZED}\n{production}\n',
+        encoding="utf-8",
+    )
+    stack = replace(STACK, id="arn:aws:cloudformation:eu-west-1:111111111111:stack/etcd/1")
+    note = describe_next_sam_deploy(stack, GlobalOptions(), "eu-west-1")
+    assert note.partition("--config-env ")[2].removesuffix(" --dry-run") == noted
+
+
+def test_dry_run_does_not_speak_of_a_change_that_was_made() -> None:
+    extend_shipped_file('parameter_overrides = "ClusterSize=1"')
+    output = create_account("etcd").run("etcd-resize deploy ClusterSize=3 --dry-run").output
+    assert "would undo this change. If you make it, commit" in output
