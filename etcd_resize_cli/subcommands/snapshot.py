@@ -25,8 +25,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Take a snapshot and print its URI, or list the existing snapshots."""
     stack = get_cluster_stack(account, name)
     if arguments.list:
-        for uri, details in snapshots.list_snapshots(account, stack).items():
+        existing = snapshots.list_snapshots(account, stack)
+        for uri, details in existing.items():
             print(f"{details}  {uri}")
+        if not existing:  # Scripts read the list from standard output.
+            print(f"{name} has no snapshots. To take one, run etcd-resize snapshot", file=sys.stderr)
         return 0
     report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):

@@ -8,6 +8,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from tests.support.account.clusters import REPORT, add_maintenance_function, create_account
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.fakes.recovery_steps import create_stack
 
 URI = "s3://bucket/etcd/snapshots/1.db"
 V2_REPORT = REPORT | {"members": [member | {"serves_v2": True} for member in REPORT["members"]]}
@@ -33,3 +35,11 @@ def test_interrupted_snapshot_has_already_warned() -> None:
     warning, interruption, _ = account.run("etcd-resize snapshot").error.partition("interrupted")
     assert interruption
     assert "lack the keys of the v2 API" in warning
+
+
+def test_empty_list_is_explained_on_standard_error() -> None:
+    account = SimulatedCluster(create_stack(1)).account
+    account.responses["list_objects_v2"] = {"KeyCount": 0}
+    terminal = account.run("etcd-resize snapshot --list")
+    assert (terminal.exit_status, terminal.stdout) == (0, "")
+    assert "etcd has no snapshots" in terminal.stderr
