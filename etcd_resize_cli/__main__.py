@@ -191,6 +191,7 @@ def _run_command_and_report_errors(
     from etcd_resize_cli.cloud import denials  # noqa: PLC0415
     from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
+    from etcd_resize_cli.diagnosis.advice import look_up_runtime_remedy  # noqa: PLC0415
     from etcd_resize_cli.samconfig import selection  # noqa: PLC0415
 
     denials.reset()
@@ -228,6 +229,9 @@ def _run_command_and_report_errors(
         cause = (is_from_store and error.__cause__) or error
         record_run(text := denials.format_denial(cause) or _format_error(cause))
         print(text, file=sys.stderr)
+        # The stack may be partly deleted, so only ``status`` can tell whether a repair helps.
+        if remedy := look_up_runtime_remedy(str(cause), has_intact_stack=False):
+            print(f"What to do: {remedy}", file=sys.stderr)
         for line in (*format_reading_hints(text), *getattr(error, "__notes__", ())):
             print(line, file=sys.stderr)
         if isinstance(error, UpdateError):

@@ -39,6 +39,21 @@ def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> 
     return Problem("denied" if advice.is_denial else "stack", message, plain_remedy, advice.command)
 
 
+def look_up_runtime_remedy(message: str, *, has_intact_stack: bool = True) -> str:
+    """Return the remedy for an error of AWS outside a deployment, or an empty string.
+
+    The result is also empty if the message already contains the remedy. Without ``has_intact_stack``, no repair is
+    advised.
+    """
+    table = [
+        advice
+        for advice in AWS_ERROR_ADVICE
+        if advice.applies_at_runtime and (has_intact_stack or not advice.needs_intact_stack)
+    ]
+    remedy = look_up_remedy(message, table).remedy
+    return "" if remedy in message else remedy
+
+
 def _contains_pattern(line: str, pattern: str) -> bool:
     """Return whether the pattern occurs in the line. In the pattern, … matches any text."""
     return bool(re.search(".*".join(re.escape(part.strip()) for part in pattern.split("…")), line))

@@ -24,6 +24,8 @@ class Advice:
     """Whether AWS has denied a call, which a parameter may avoid."""
     is_fallback: bool = False
     """Whether the remedy applies only if no other advice matches."""
+    applies_at_runtime: bool = False
+    """Whether the remedy also applies outside a deployment, if an invocation of a function fails with this error."""
 
 
 _GRANT_LINK = "[get the call allowed](../incidents/missing-permission.md)"
@@ -186,11 +188,13 @@ AWS_ERROR_ADVICE = (
         ),
         "Somebody has deleted [a part of the stack](../incidents/deleted-resources.md). Run `etcd-resize repair`.",
         needs_intact_stack=True,
+        applies_at_runtime=True,
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
         "A KMS key is disabled, or about to be deleted. If it is the stack's key, run `etcd-resize repair`.",
         needs_intact_stack=True,
+        applies_at_runtime=True,
     ),
     Advice(
         ("NoSuchHostedZone",),
@@ -211,6 +215,21 @@ AWS_ERROR_ADVICE = (
         ("TooManyRequestsException",),
         "The account's limit of concurrent Lambda executions is too low. In the Service Quotas console, choose"
         " AWS Lambda and **Concurrent executions**.",
+        applies_at_runtime=True,
+    ),
+    Advice(
+        ("ENILimitReachedException", "SubnetIPAddressLimitReachedException"),
+        "Lambda cannot connect a function to the VPC. Delete unused network interfaces in the stack's subnets, or"
+        " raise the quota **Network interfaces per Region** of Amazon VPC.",
+        applies_at_runtime=True,
+    ),
+    Advice(
+        (
+            *("EC2ThrottledException", "EC2UnexpectedException", "NotReadyException"),
+            *("CodeArtifactUserPendingException", "invoke…ResourceConflictException"),
+        ),
+        "Lambda cannot start the function at the moment. Try again in a few minutes.",
+        applies_at_runtime=True,
     ),
     Advice(
         ("is smaller than snapshot",),

@@ -33,7 +33,7 @@ from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failure
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members, outdated_role
-from etcd_resize_cli.diagnosis.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.advice import look_up_remedy, look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.checks import jobs, ownership
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -208,12 +208,13 @@ def _poll_health(
     try:
         poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS, outage_timeout=0)
     except CommandError as error:
-        return [], errors.Problem(error.kind, str(error), command=error.command)
+        return [], errors.Problem(error.kind, str(error), look_up_runtime_remedy(str(error)), error.command)
     except (BotoCoreError, ClientError) as error:
         if not is_informational or is_permanent_error(error):
             raise
         if not reports:
-            return [], errors.Problem("unknown", f"the health of the cluster is unknown: {error}")
+            text = f"the health of the cluster is unknown: {error}"
+            return [], errors.Problem("unknown", text, look_up_runtime_remedy(text))
     return reports, None
 
 

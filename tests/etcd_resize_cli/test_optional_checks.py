@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError
 
+from etcd_resize.errors import Refused
 from etcd_resize.model.maintenance_operations import CreateSnapshot, ListUsers
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud import denials, invocations
@@ -144,3 +145,34 @@ def test_only_an_invocation_that_changes_nothing_is_retried(
     with suppress(type(error)):
         send(account.connect())
     assert len(account.list_requests("invoke")) == attempts
+
+
+@pytest.mark.parametrize("command", ["status", "status --json", "snapshot"])
+@pytest.mark.parametrize(
+    ("error", "remedy"),
+    [
+        ("TooManyRequestsException: Rate Exceeded.", "Concurrent executions"),
+        ("ENILimitReachedException: none left", "network interfaces"),
+        ("ResourceConflictException: the function is Pending", "in a few minutes"),
+        ("ThrottlingException: Rate exceeded", ""),
+    ],
+)
+def test_error_that_a_function_passes_on_gets_its_remedy_once(command: str, error: str, remedy: str) -> None:
+    account = create_account("etcd")
+    for name in ("health", "upkeep"):
+        failure = Refused(f"cannot invoke etcd-etcd-inside: {error}", "")
+        account.lambda_.functions[f"etcd-etcd-{name}"] = Mock(side_effect=failure)
+    terminal = account.run(f"etcd-resize {command}")
+    assert (terminal.exit_status, error in terminal.output, "Deploy again" in terminal.output) == (
+        1,
+        True,
+        False,
+    )
+    assert not remedy or terminal.output.count(remedy) == 1
+
+
+@pytest.mark.parametrize("command", ["status", "snapshot"])
+def test_throttled_invocation_by_the_command_gets_the_remedy(command: str) -> None:
+    account = create_account("etcd")
+    account.responses["invoke"] = THROTTLED
+    assert "Concurrent executions" in account.run(f"etcd-resize {command}").output

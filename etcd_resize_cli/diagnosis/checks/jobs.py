@@ -10,6 +10,8 @@ from etcd_resize.errors import Problem, ProblemKind
 from etcd_resize.model.jobs import Job, JobFailure
 from etcd_resize.model.report import HealthReport
 from etcd_resize_cli.diagnosis.actions import REPAIR, SNAPSHOT, Action, Subcommand
+from etcd_resize_cli.diagnosis.advice import look_up_runtime_remedy
+from etcd_resize_cli.diagnosis.checks.stack import RECENT_SNAPSHOT_SECONDS
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 
@@ -50,14 +52,17 @@ def list_jobs_to_check(situation: Situation) -> list[Job]:
 def check_failed_jobs(situation: Situation) -> Iterator[Finding]:
     """Warn of each job whose last run has failed, and name the cause."""
     for job, failure in situation.job_failures.items():
-        if _is_in_health_report(job, failure, situation.report):
+        if _is_in_health_report(job, failure, situation.report) or _has_succeeded_since(
+            job, failure, situation.report
+        ):
             continue
         advice, logged_at = _ADVICE[job], datetime.fromtimestamp(failure.logged_at, UTC)
         hours = int(failure.age_seconds // 3600) + 2
+        remedy = failure.problem.remedy or look_up_runtime_remedy(failure.problem.text)
         yield Finding(
             advice.kind,
             f"the last {advice.run_name} failed at {logged_at:%Y-%m-%d %H:%M} UTC: {failure.problem.text}",
-            failure.problem.remedy or f"etcd-resize logs {advice.function} --hours {hours} shows the details",
+            remedy or f"etcd-resize logs {advice.function} --hours {hours} shows the details",
             advice.actions,
             Severity.WARNING,
         )
@@ -70,6 +75,18 @@ def _is_in_health_report(job: Job, failure: JobFailure, report: HealthReport) ->
     if failure.problem.kind == "capacity":
         return bool(report.select_problems("capacity"))
     return job == Job.HEALING and failure.problem in report.findings.warnings
+
+
+def _has_succeeded_since(job: Job, failure: JobFailure, report: HealthReport) -> bool:
+    """Return whether the bucket shows a later success of a job, whose log line CloudWatch may not have yet.
+
+    Only a recent snapshot counts, because that of a resize would otherwise hide a failing schedule for good.
+    """
+    if job == Job.SNAPSHOT_CHECK:
+        check = report.snapshot_checked or {}
+        return not check.get("problem") and bool(check.get("at", 0) > failure.logged_at)
+    age = report.snapshot_age
+    return job == Job.SNAPSHOT and age is not None and age < min(failure.age_seconds, RECENT_SNAPSHOT_SECONDS)
 
 
 def promises_failed_healing(problem: Problem, situation: Situation) -> bool:

@@ -18,6 +18,7 @@ from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.handlers import health, maintenance, provider, snapshot_check
 from etcd_resize.maintenance.job_log import log_job_run
 from etcd_resize.model.jobs import JOB_LOG_MARKER, Job, JobFailure
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.snapshots import SnapshotCheckResult
 from etcd_resize.planning.health.jobs import UNFINISHED_RUN
 from etcd_resize_cli.cloud import denials
@@ -268,3 +269,26 @@ def test_repair_retries_a_failed_renewal_without_an_alarm_but_recovers_the_quoru
     assert steps == ["- retry the failed renewal of the certificates"]
     with pytest.raises(CommandError, match="kms:Decrypt"):
         repair(world)
+
+
+@pytest.mark.parametrize(
+    ("job", "fields", "is_reported"),
+    [
+        (Job.SNAPSHOT, {"snapshot_age": 0}, False),
+        (Job.SNAPSHOT, {"snapshot_age": 600}, True),
+        (Job.SNAPSHOT, {"snapshot_age": None}, True),
+        (Job.RENEWAL, {"snapshot_age": 0}, True),
+        (Job.SNAPSHOT_CHECK, {"snapshot_checked": to_dict(SnapshotCheckResult(5001, "s3://a/b"))}, False),
+        (Job.SNAPSHOT_CHECK, {"snapshot_checked": to_dict(SnapshotCheckResult(4999, "s3://a/b"))}, True),
+    ],
+)
+def test_success_in_the_bucket_counts_before_its_log_line_arrives(
+    job: Job, fields: dict[str, Any], *, is_reported: bool
+) -> None:
+    situation = parse_situation(REPORT | fields, job_failures={job: JobFailure(5000, 900, UNFINISHED_RUN)})
+    assert bool(judge_cluster(situation).warnings) == is_reported
+
+
+def test_recent_snapshot_does_not_hide_a_later_failure() -> None:
+    failures = {Job.SNAPSHOT: JobFailure(5000, 10, UNFINISHED_RUN)}
+    assert judge_cluster(parse_situation(REPORT | {"snapshot_age": 60}, job_failures=failures)).warnings
