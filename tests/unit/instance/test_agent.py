@@ -418,8 +418,12 @@ def test_failed_stop_is_not_reported_and_can_be_repeated(
 def test_etcd_does_not_start_after_the_files_of_its_log_were_deleted(instance: FakeInstance) -> None:
     """The first member would otherwise start a cluster of its own, beside the one that it has left."""
     instance.stub_command("sleep", "true")
-    for name in ("wal/0.wal", "snap/db"):
-        (instance.data / "member" / name).parent.mkdir(parents=True)
+    for name in (
+        "wal/0.wal",
+        "wal/0.tmp",
+        "snap/db",
+    ):  # etcd allocates its next log file in advance, as 0.tmp.
+        (instance.data / "member" / name).parent.mkdir(parents=True, exist_ok=True)
         (instance.data / "member" / name).touch()
     instance.run("sh", "./data.sh", "check")
     (instance.data / "member/wal/0.wal").unlink()

@@ -193,6 +193,8 @@ def test_instance_uses_no_parameter_that_resize_could_change() -> None:
 def test_an_instance_has_encrypted_volumes_imdsv2_only_and_no_way_in_for_ssh() -> None:
     machine = MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]
     assert machine["MetadataOptions"]["HttpTokens"] == {"Fn::GetAtt": "Member.HttpTokens"}
+    # With a second hop, any container on the instance could read the secrets in its UserData.
+    assert machine["MetadataOptions"]["HttpPutResponseHopLimit"] == 1
     assert all(volume["Ebs"]["Encrypted"] is True for volume in machine["BlockDeviceMappings"])
     assert "KeyName" not in machine
     opened = [

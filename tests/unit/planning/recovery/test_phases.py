@@ -497,3 +497,13 @@ def test_member_that_was_not_stopped_is_abandoned_and_only_a_restore_makes_data_
     assert restore.abandoned_addresses == repair.abandoned_addresses == ("10.0.0.3",)
     assert (restore.stale_addresses, repair.stale_addresses) == (("10.0.0.2", "10.0.0.3"), ())
     assert (restore.snapshot_uri, restore.revision - restore.revision_bump) == ("s3://bucket/a.db", 50)
+
+
+@pytest.mark.parametrize(("cluster_id", "continues"), [(0, True), (OLD_CLUSTER_ID, False)])
+def test_bootstrap_does_not_continue_beside_an_old_cluster_whose_agents_are_silent(
+    states: dict[str, State], cluster_id: int, *, continues: bool
+) -> None:
+    state = states[BOOTSTRAPPING]
+    state = replace(state, recovery=replace(state.recovery, last_heartbeat=1.0))
+    observation = observe(RUNNING, InstanceStatus(), InstanceStatus(), cluster_id=cluster_id)
+    assert phases.should_continue_bootstrap(state, observation, REPAIR) == continues
