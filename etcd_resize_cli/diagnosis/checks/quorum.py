@@ -16,6 +16,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.slowness import describe_slowness
 from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
+from etcd_resize.planning.restarts import explain_wait_for_quorum
 from etcd_resize.planning.safety import ACCESS_REMEDY
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
@@ -56,6 +57,10 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     details = f". The instances of {', '.join(terminated)} no longer exist" if terminated else ""
     details += f". These instances do not run: {', '.join(stopped)}" if stopped else ""
     details += f". {reason}" if (reason := explain_why_repair_should_wait(situation)) else ""
+    if reason and situation.pending_start:
+        details += "".join(
+            f". {text}" for text in explain_wait_for_quorum(assessment, situation.pending_start)
+        )
     if assessment.quorum == Quorum.LOST:
         text = f"the cluster has no quorum, so clients cannot write{details}"
         yield Finding("quorum", text, "", (REPAIR,), Severity.OUTAGE)

@@ -1,16 +1,27 @@
-"""Decide which instances ``restart`` and ``repair`` restart next. This module does no I/O."""
+"""Decide which instances ``restart`` and ``repair`` restart next, and what a user can do instead of waiting for that.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import math
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.membership import PEER_PORT
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
-from etcd_resize.planning.health.startup import is_starting
+from etcd_resize.planning.health.startup import (
+    PendingStart,
+    compute_start_allowance,
+    estimate_data_bytes,
+    is_starting,
+    may_work_unseen_without,
+)
 from etcd_resize.planning.safety import Risk, judge_stop
 
 
@@ -115,3 +126,47 @@ def plan_revival(assessment: Assessment, excluded_addresses: Collection[str]) ->
     if any(judge_stop(assessment, [member]).risk >= Risk.INTERRUPTION for member in silent):
         warning += " Clients cannot write meanwhile, because no vote can be spared."
     return RestartBatch([min(silent, key=lambda member: member.may_vote)], warning)
+
+
+def describe_restart_without_wait(assessment: Assessment, member: AssessedMember) -> str:
+    """Return how to restart a member without waiting for another one, or an empty string if that would be refused."""
+    if isinstance(plan_next_restart(assessment, [member.name]), RestartRefusal):
+        return ""
+    command = format_command("etcd-resize", "restart", member.name)
+    return f"If clients cannot write, you can go on without waiting and without losing data: run {command}"
+
+
+def explain_wait_for_quorum(
+    assessment: Assessment,
+    pending: PendingStart,
+    excluded_addresses: Collection[str] = (),
+    given_up: Collection[str] = (),
+) -> Iterator[str]:
+    """Yield what may follow a wait for starting members without a quorum, and how to end that wait.
+
+    The sentences have no final period. A repair will not restart the members at ``excluded_addresses``, and
+    ``given_up`` has the names that the user has passed with ``--give-up``.
+    """
+    silent = [voter for voter in assessment.voters if voter.may_vote and not voter.is_responding]
+    if any(voter.address not in excluded_addresses for voter in silent):
+        minutes = math.ceil(compute_start_allowance(estimate_data_bytes(assessment.report)) / 60)
+        yield (
+            f"If the quorum does not return, {REPAIR_COMMAND} may then restart the silent members, and wait up to"
+            f" {minutes} min again for each"
+        )
+    if len(assessment.voters) > 1:
+        yield (
+            "A restarted etcd also stays silent until it has a quorum, so members that cannot reach each other at port"
+            f" {PEER_PORT} look the same"
+        )
+    batch = plan_revival(assessment, {*excluded_addresses, *(member.address for member in pending.members)})
+    if lossless_advice := batch and describe_restart_without_wait(assessment, batch.members[0]):
+        yield lossless_advice
+    if not (
+        lossless_advice and any(may_work_unseen_without(assessment, member) for member in pending.members)
+    ):
+        names = ",".join(sorted({*given_up, *(member.name for member in pending.members)}))
+        yield (
+            "A rebuild without the starting members ends the wait, but loses the writes that no other member or"
+            f" snapshot has. If you accept that, and clients cannot write, run {REPAIR_COMMAND} --give-up {names}"
+        )

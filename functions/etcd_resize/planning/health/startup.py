@@ -16,7 +16,13 @@ from etcd_resize.model.instance_status import READY, RESTORING_PREFIX, InstanceS
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.report import HealthReport
-from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, join_names
+from etcd_resize.planning.health.assessment import (
+    AssessedMember,
+    Assessment,
+    Quorum,
+    can_form_quorum,
+    join_names,
+)
 from etcd_resize.planning.health.causes import find_cause_on_instance
 from etcd_resize.planning.health.evidence import MemberEvidence
 
@@ -115,6 +121,44 @@ def find_pending_start(
         assessment.min_voter_count
     )
     return PendingStart(tuple(starting), math.ceil(longest)) if starting and has_majority else None
+
+
+def find_start_beside_unseen_quorum(
+    assessment: Assessment, restarts: Mapping[str, float], ignored: Collection[str] = ()
+) -> PendingStart | None:
+    """Return the voters that may be starting while the others may be serving clients out of the functions' sight.
+
+    A stop of another member would then interrupt the writes until the start has finished. ``restarts`` has the seconds
+    since a member's instance has booted, by address. Such a member needs no evidence of its start, because whatever
+    hides its etcd can also hide its agent. The members named in ``ignored`` are not returned.
+    """
+    allowance = compute_start_allowance(estimate_data_bytes(assessment.report))
+    starting, longest = [], 0.0
+    for voter in assessment.voters:
+        seconds = _compute_seconds_left(voter, allowance, restarts.get(voter.address, math.inf))
+        is_silent = not (voter.reported.has_answered or voter.name in ignored)
+        if seconds > 0 and is_silent and may_work_unseen_without(assessment, voter):
+            starting.append(voter)
+            longest = max(longest, seconds)
+    return PendingStart(tuple(starting), math.ceil(longest)) if starting else None
+
+
+def may_work_unseen_without(assessment: Assessment, member: AssessedMember) -> bool:
+    """Return whether the other voters may have a quorum that the functions cannot see.
+
+    A voter is no part of such a quorum if it reports that it has no leader, or if its agent shows that it is starting.
+    """
+    others = [
+        voter
+        for voter in assessment.voters
+        if voter != member
+        and voter.may_vote
+        and voter.figures.activating_seconds is None
+        and (voter.reported.follows or not voter.reported.has_answered)
+    ]
+    return assessment.quorum == Quorum.UNKNOWN and can_form_quorum(
+        others, assessment.min_voter_count, assessment.report.links
+    )
 
 
 def _compute_seconds_left(
