@@ -13,10 +13,12 @@ from scripts.service_role.names import (
     ARN_FORMATS,
     Scope,
     build_arn_pattern,
+    does_pattern_cover,
     omit_partition,
     remove_redundant_patterns,
 )
 from scripts.service_role.needs import RequiredPermission, Resource
+from scripts.service_role.reads import READ_PATTERNS_BY_TYPE, UNRESTRICTED_READ_PATTERNS_BY_TYPE
 
 Statement = dict[str, Any]
 Conditions = Mapping[str, Mapping[str, Any]]
@@ -101,11 +103,11 @@ class PolicyBuilder:
     def build_statements(self) -> list[Statement]:
         """Return the merged statements, sorted by action.
 
-        A conditional permission is left out if the same one exists without a condition.
+        A permission is left out if another one without a condition covers it.
         """
         grouped: dict[tuple[tuple[str, ...], str], list[str]] = {}
         for (action, conditions), resources in sorted(self._resources.items()):
-            if conditions != "{}" and resources <= self._resources.get((action, "{}"), set()):
+            if self._is_redundant(action, conditions):
                 continue
             grouped.setdefault((remove_redundant_patterns(resources), conditions), []).append(action)
         return [
@@ -113,12 +115,25 @@ class PolicyBuilder:
             for (resources, conditions), actions in grouped.items()
         ]
 
+    def _is_redundant(self, action: str, conditions: str) -> bool:
+        """Return whether other permissions allow the action on all its resources, without a condition."""
+        allowed = {
+            resource
+            for (pattern, other_conditions), resources in self._resources.items()
+            if other_conditions == "{}" and (pattern, other_conditions) != (action, conditions)
+            if does_pattern_cover(pattern, action)
+            for resource in resources
+        }
+        return "*" in allowed or self._resources[action, conditions] <= allowed
+
 
 def build_service_role_statements(
     permissions: Collection[RequiredPermission],
     scopes: Iterable[Scope],
     supports_resources: Callable[[str], bool],
     builder_type: type[PolicyBuilder] = PolicyBuilder,
+    *,
+    add_read_patterns: bool = False,
 ) -> list[Statement]:
     """Return the statements that grant CloudFormation the required permissions.
 
@@ -153,7 +168,20 @@ def build_service_role_statements(
             )
             arns = arns_by_type.get(PARENT_RESOURCE_TYPES.get(resource_type, resource_type), {"*"})
             builder.allow([permission.action], arns, CONDITIONS_BY_ACTION.get(permission.action))
+    _allow_read_patterns(builder, permissions if add_read_patterns else (), arns_by_type)
     return builder.build_statements()
+
+
+def _allow_read_patterns(
+    builder: PolicyBuilder, permissions: Iterable[RequiredPermission], arns_by_type: Mapping[str, set[str]]
+) -> None:
+    """Allow the patterns of each type of resource, in the policy that has the permissions of the type's own service."""
+    for permission in permissions:
+        if permission.type.lower().startswith(f"aws::{permission.action.partition(':')[0]}::"):
+            builder.allow(
+                READ_PATTERNS_BY_TYPE.get(permission.type, ()), arns_by_type.get(permission.type, ())
+            )
+            builder.allow(UNRESTRICTED_READ_PATTERNS_BY_TYPE.get(permission.type, ()), ["*"])
 
 
 def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict[str, dict[str, Any]]:
@@ -196,7 +224,7 @@ def build_permissions_boundary_statements(
                     for operator, tests in statement.get("Condition", {}).items()
                 }
                 builder.allow(
-                    _ensure_list(statement["Action"]),
+                    ensure_list(statement["Action"]),
                     [*map(omit_partition, _build_wildcard_patterns(scope, statement["Resource"]))],
                     _convert_to_string_like(conditions),
                 )
@@ -229,7 +257,7 @@ def _find_allow_statements(value: Any) -> Iterator[Mapping[str, Any]]:
 def _build_wildcard_patterns(scope: Scope, value: Any) -> list[str]:
     """Return the IAM patterns for a value or a list of values, covering both branches of ``Fn::If``."""
     patterns = []
-    for item in _ensure_list(value):
+    for item in ensure_list(value):
         branches = item["Fn::If"][1:] if isinstance(item, Mapping) and "Fn::If" in item else [item]
         patterns += [
             scope.build_wildcard_pattern(branch) for branch in branches if branch != {"Ref": "AWS::NoValue"}
@@ -250,5 +278,6 @@ def _convert_to_string_like(conditions: Mapping[str, Any]) -> Conditions:
     }
 
 
-def _ensure_list(value: Any) -> list[Any]:
+def ensure_list(value: Any) -> list[Any]:
+    """Return an element of a policy as a list. IAM accepts a single value in the place of a list."""
     return value if isinstance(value, list) else [value]

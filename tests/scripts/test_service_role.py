@@ -17,6 +17,7 @@ from etcd_resize_cli.diagnosis.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role
+from scripts.service_role import comparison
 from scripts.service_role.names import Scope, does_pattern_cover
 from scripts.service_role.needs import iter_template_resources
 from scripts.service_role.statements import (
@@ -128,6 +129,26 @@ def test_a_new_resource_or_property_needs_a_new_revision(templates: Mapping[str,
     )  # type: ignore[index]
 
 
+@pytest.mark.parametrize(
+    ("action", "is_missing"),
+    [("ec2:DescribeInstanceTopology", False), ("ec2:DescribeAddresses", True), ("ec2:RebootInstances", True)],
+)
+def test_comparison_names_a_new_permission_of_a_schema_unless_a_pattern_covers_it(
+    action: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, is_missing: bool
+) -> None:
+    get_schema = service_role.get_resource_schema
+    schema = copy.deepcopy(get_schema("AWS::EC2::Instance"))
+    schema["handlers"]["create"]["permissions"].append(action)
+    monkeypatch.setattr(
+        service_role,
+        "get_resource_schema",
+        lambda name: schema if name == "AWS::EC2::Instance" else get_schema(name),
+    )
+    assert comparison.main() == is_missing
+    expected = [f"{role}.yaml lacks {action} for AWS::EC2::Instance." for role in RESOURCES_BY_ROLE]
+    assert re.findall(".* lacks .*", capsys.readouterr().out) == (expected if is_missing else [])
+
+
 @pytest.mark.parametrize("name", ["Boundary", "Cluster", "Functions"])
 def test_policies_are_not_too_long(name: str) -> None:
     """IAM counts a single action or resource as a list."""
@@ -196,7 +217,7 @@ def _find_denied_actions(statements: Iterable[Mapping[str, Any]], *policies: str
         for action in statement["Action"]
         for resource in statement["Resource"]
         if not any(
-            action == allowed_action and does_pattern_cover(pattern, resource)
+            does_pattern_cover(allowed_action, action) and does_pattern_cover(pattern, resource)
             for allowed_action, pattern in allowed
         )
     ]
@@ -230,7 +251,7 @@ def test_role_can_delete_what_earlier_releases_have_created(archive: Path) -> No
 
 def _is_allowed(action: str, resource: str, *, created_by_stack: bool, role: str = "role") -> bool:
     return any(
-        action in as_list(statement["Action"])
+        any(does_pattern_cover(pattern, action) for pattern in as_list(statement["Action"]))
         and any(
             does_pattern_cover(_unwrap_sub(pattern), resource) for pattern in as_list(statement["Resource"])
         )
@@ -267,21 +288,17 @@ def test_role_deletes_the_rule_that_join_has_added_to_a_security_group_of_the_us
 @for_both_roles
 def test_role_can_validate_aws_specific_parameter_types(role: str) -> None:
     """Otherwise, the first deployment ends with "User doesn't have permission to call ec2:DescribeImages"."""
-    assert {
-        "ec2:DescribeImages",
-        "ec2:DescribeSecurityGroups",
-        "ec2:DescribeSubnets",
-        "ec2:DescribeVpcs",
-    } <= _get_allowed_actions("Cluster", role=role)
+    for name in ("Images", "SecurityGroups", "Subnets", "Vpcs"):
+        assert _is_allowed(f"ec2:Describe{name}", "*", created_by_stack=False, role=role)
 
 
 @for_both_roles
 def test_role_can_read_each_property_of_a_function(role: str) -> None:
     """CloudFormation reads them all, also those that no template sets."""
     reading = service_role.get_resource_schema("AWS::Lambda::Function")["handlers"]["read"]["permissions"]
-    assert {action for action in reading if action.startswith("lambda:")} <= _get_allowed_actions(
-        "Functions", role=role
-    )
+    function = "arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:${Prefix}-etcd-resize"
+    for action in (action for action in reading if action.startswith("lambda:")):
+        assert _is_allowed(action, function, created_by_stack=True, role=role), action
 
 
 MAX_LOGICAL_ID_LENGTH = 24
