@@ -166,6 +166,15 @@ test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots 
 test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
 	@.tools/system/bin/python -m pytest -rfEs -m "system_python and not ci and not long"
 
+# This is the only target that ignores a lock, so CI does not run it. The tests also run if the roles lack a permission.
+.PHONY: test-newest
+test-newest: PY := .tools/newest/bin/python
+test-newest: .tools/cloud/stamp .tools/newest/stamp ## compare the service roles with AWS's newest schemas, and test the command with the newest boto3
+	@$(INSTALLER) pip install --quiet --python $(PY) $(foreach name,cfn-lint boto3 botocore,--upgrade-package $(name)) cfn-lint 'boto3[crt]'
+	@$(PY) -c 'import boto3; print("Testing with boto3", boto3.__version__)'
+	@$(PY) -m scripts.service_role.comparison; status=$$?; \
+		$(TEST:@%=%) -m "$(UNIT_TESTS)" tests/etcd_resize_cli tests/scripts/test_read_patterns.py $(OPTIONS) && exit $$status
+
 .PHONY: test-properties
 test-properties: .venv/stamp .tools/cloud/stamp ## run the property-based tests on the fakes, with more examples
 	$(TEST) -m "hypothesis and not integration and not stack and not artifact" --hypothesis-profile=many $(OPTIONS)
@@ -392,7 +401,7 @@ trees: rootfs ## an alias of rootfs
 .tools/proto/stamp: requirements/proto.txt
 .tools/clients/stamp: requirements/clients.txt
 $(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
-.tools/system/stamp: requirements/dev.txt
+.tools/system/stamp .tools/newest/stamp: requirements/dev.txt
 
 # The progress that `make tools` prints. It does not install the other environments.
 ifeq ($(filter build test-unit,$(MAKECMDGOALS)),)
@@ -407,14 +416,14 @@ endif
 INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
-STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients system $(OLDER_PATRONIS))
+STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients system newest $(OLDER_PATRONIS))
 $(STAMPS): requirements/build.txt | .tools/uv/stamp
 	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)
 	@$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
 		$(filter-out %/build.txt %.sh,$^)
 	@test $(@D) != .venv || echo ../../../../functions > "$$(echo .venv/lib/python*/site-packages)/etcd_resize.pth"
-	@test $(@D) != .tools/coverage || echo ../../../../../functions > "$$(echo $(@D)/lib/python*/site-packages)/etcd_resize.pth"
+	@test -z "$(filter .tools/coverage .tools/newest,$(@D))" || echo ../../../../../functions > "$$(echo $(@D)/lib/python*/site-packages)/etcd_resize.pth"
 	@test $(@D) != .tools/sam || for name in etcd-resize sam; do install -m 755 scripts/$$name.sh .tools/sam/bin/$$name; done
 	@touch $@
 

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [sequences, histories, test-properties, audit, test-unit]
+        target: [sequences, histories, test-properties, audit, test-unit, test-newest]
     steps:
       - uses: actions/checkout@v6
         with:
