@@ -1,4 +1,4 @@
-"""Find the pages of the manual, and format them for the terminal.
+"""Find the pages of the manual, and rewrite their links for ``etcd-resize help``.
 
 The wheel contains the pages under the same paths as the repository. The stacks of earlier releases still print the
 paths of their own time, so ``help`` accepts those, too.
@@ -93,14 +93,19 @@ class Manual:
         suggestion = f" Do you mean {similar}?" if similar else ""
         raise CommandError(f"there is no topic {topic}.{suggestion} Run etcd-resize help to list all topics")
 
-    def format_topic(self, topic: str) -> str:
-        """Return a page or one of its sections as Markdown, with topics as the targets of its links."""
+    def format_topic(self, topic: str, link_format: str = "[{label}]({target})") -> str:
+        """Return a page or one of its sections as Markdown, with topics as the targets of its links.
+
+        ``link_format`` applies to the links within the repository.
+        """
         path, anchor = self.resolve_topic(topic)
 
         def format_link(link: re.Match[str]) -> str:
             target, target_anchor = _resolve_link(path, link)
             name = f"help {get_topic(target)}" if target in self.pages else target
-            return f"[{link['label']}]({name}{target_anchor and '#'}{target_anchor})"
+            return link_format.format(
+                label=link["label"], target=f"{name}{target_anchor and '#'}{target_anchor}"
+            )
 
         text = self.pages[path]
         if section := extract_section(text, anchor):

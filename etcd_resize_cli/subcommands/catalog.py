@@ -24,7 +24,7 @@ class Output(Enum):
     DATA = auto()
     """Data that can contain text from etcd. It is only escaped."""
     VERBATIM = auto()
-    """Input for another program, without text from etcd. It is not changed."""
+    """Input for another program, or text with its own layout. It has no text from etcd, and is not changed."""
 
 
 @dataclass(frozen=True)
@@ -167,6 +167,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             "print a page of the manual, or list the topics; this works offline",
             needs_stack=False,
             is_offline=True,
+            output=Output.VERBATIM,
         ),
     ),
 }

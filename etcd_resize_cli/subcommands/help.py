@@ -7,6 +7,9 @@ import sys
 
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import load_manual
+from etcd_resize_cli.terminal import get_terminal_width, wrap_text
+
+TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -24,10 +27,23 @@ def print_topic(topic: str | None) -> int:
 
     Unlike the ``run`` of other subcommands, this takes no account, so it works with a broken AWS configuration.
     """
-    manual = load_manual()
     try:
-        print(manual.format_topic(topic) if topic else "\n".join(manual.format_topic_list()))
+        print(_format_topic(topic, get_terminal_width(sys.stdout)))
     except CommandError as error:
         print(error, file=sys.stderr)
         return 1
     return 0
+
+
+def _format_topic(topic: str | None, width: int | None) -> str:
+    """Return a page or the list of topics for ``width`` columns. A pipe has no width, and gets Markdown."""
+    manual = load_manual()
+    if not topic:
+        return wrap_text("\n".join(manual.format_topic_list()), width)
+    if width is None:
+        return manual.format_topic(topic)
+    from etcd_resize_cli import page_layout  # noqa: PLC0415 - every command imports this module, and rich is slow
+
+    page = page_layout.render_page(manual.format_topic(topic, TERMINAL_LINK_FORMAT), width)
+    # A terminal with a legacy encoding lacks the bullets and the rules, but it can still show the text.
+    return page.encode(sys.stdout.encoding, "replace").decode(sys.stdout.encoding)

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import termios
-from collections.abc import Callable
-from contextlib import redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 
 import pytest
@@ -21,8 +17,8 @@ from etcd_resize_cli.subcommands.catalog import (
 )
 from etcd_resize_cli.terminal import wrap_text
 from tests.support.account.clusters import REPORT, create_account
+from tests.support.processes.terminal import COLUMNS, run_on_terminal
 
-COLUMNS = 80
 SENTENCE = (
     "The member on i-0123456789abcdef0 in eu-central-1a doesn't answer, and its well-known port is closed."
 )
@@ -42,23 +38,6 @@ ROWS = [
 
 def print_lines(lines: list[str]) -> None:
     print(*lines, sep="\n")  # noqa: T201 - the command prints in this way
-
-
-def run_on_terminal(action: Callable[[], object]) -> list[str]:
-    """Return the lines that an action prints to a terminal of 80 columns. They must fit into its buffer."""
-    screen, terminal = os.openpty()
-    termios.tcsetwinsize(terminal, (24, COLUMNS))
-    with (
-        os.fdopen(terminal, "w", encoding="utf-8") as stream,
-        redirect_stdout(stream),
-        redirect_stderr(stream),
-    ):
-        action()
-    output = b""
-    with os.fdopen(screen, "rb", buffering=0) as reader, suppress(OSError):  # Linux ends the output with EIO.
-        while chunk := reader.read(4096):
-            output += chunk
-    return output.decode().splitlines()
 
 
 @pytest.mark.parametrize("width", range(30, 100, 7))

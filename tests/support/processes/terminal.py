@@ -1,0 +1,36 @@
+"""Run a function whose output goes to a pseudo-terminal."""
+
+from __future__ import annotations
+
+import os
+import termios
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stderr, redirect_stdout, suppress
+
+COLUMNS = 80
+
+
+def run_on_terminal(
+    action: Callable[[], object], columns: int = COLUMNS, encoding: str = "utf-8"
+) -> list[str]:
+    """Return the lines that an action prints to a terminal."""
+    screen, terminal = os.openpty()
+    termios.tcsetwinsize(terminal, (24, columns))
+    with ThreadPoolExecutor(1) as reader:
+        output = reader.submit(_read_until_closed, screen)
+        with (
+            os.fdopen(terminal, "w", encoding=encoding) as stream,
+            redirect_stdout(stream),
+            redirect_stderr(stream),
+        ):
+            action()
+    return output.result().decode(encoding).splitlines()
+
+
+def _read_until_closed(screen: int) -> bytes:
+    output = b""
+    with os.fdopen(screen, "rb", buffering=0) as reader, suppress(OSError):  # Linux ends the output with EIO.
+        while chunk := reader.read(4096):
+            output += chunk
+    return output
