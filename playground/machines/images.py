@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 
 ARCHITECTURES = ("arm64", "amd64")
+PUBLIC_IMAGE_DATE = datetime.now(UTC).date() - timedelta(days=20)
+"""The day on which the public images were published. All other images follow within 16 days, so none is brand new."""
 
 
 @dataclass(frozen=True)
@@ -57,7 +60,7 @@ def get_architecture(image: str) -> str:
 def get_name(image: str) -> str:
     """Return the name of a Debian image, as Debian publishes it. Any other image is named after its ID."""
     names = {
-        image_id: f"debian-{debian.number}-{architecture}-20240101-1"
+        image_id: f"debian-{debian.number}-{architecture}-{PUBLIC_IMAGE_DATE:%Y%m%d}-1"
         for debian in DEBIAN_RELEASES
         for architecture, image_id in zip(ARCHITECTURES, debian.image_ids, strict=True)
     }
@@ -84,8 +87,8 @@ def get_creation_date(image: str) -> str:
     All public Debian and Ubuntu images have the same date. Any other image is newer, and the last hexadecimal digit
     of its ID determines the day.
     """
-    day = "01-01" if get_owner_account(image) else f"02-{int(image[-1], 16) + 1:02}"
-    return f"2024-{day}T00:00:00.000Z"
+    days_later = 0 if get_owner_account(image) else int(image[-1], 16) + 1
+    return f"{PUBLIC_IMAGE_DATE + timedelta(days=days_later)}T00:00:00.000Z"
 
 
 PUBLIC_SSM_PARAMETERS = (
