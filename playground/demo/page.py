@@ -32,8 +32,8 @@ HEADER_HEIGHT, EVENTS_HEIGHT, ROW_HEIGHT, GAP_HEIGHT, LATENCY_HEIGHT, FOOTER_HEI
 """Heights of the picture's parts, from top to bottom: steps, events, one member, a gap, writes, axis and legend."""
 MIN_BAR_WIDTH, MIN_LEARNER_WIDTH = 1.5, 7.0
 """The smallest widths of a member's bars. A learner is often promoted within a second, and would not be visible."""
-STEP_TITLE_WIDTH = 130.0
-"""The width that a title like "3 → 5 members" needs. A narrower step shows only the numbers."""
+STEP_TITLE_WIDTH, SHORT_STEP_TITLE_WIDTH = 130.0, 44.0
+"""The widths that a title like "3 → 5 members" needs, and that its numbers need. A narrow step shows only these."""
 LEGEND_LABELS = {
     "booting": "boots",
     "learner": "learner",
@@ -78,12 +78,14 @@ h1 { font-size: 1.5rem; } h2 { font-size: 1.15rem; margin-top: 2rem; }
 table { border-collapse: collapse; width: 100%; font-size: .9rem; font-variant-numeric: tabular-nums; }
 th, td { text-align: left; padding: .3rem .6rem; border-bottom: 1px solid var(--line); vertical-align: top; }
 th { color: var(--quiet); font-weight: 500; white-space: nowrap; }
+.changes td:first-child { width: 5rem; color: var(--quiet); text-align: right; white-space: nowrap; }
+.changes th { color: var(--ink); font-weight: 600; } .changes tr:has(th) { background: var(--band); }
+details { margin-top: 2rem; } summary { color: var(--quiet); cursor: pointer; }
 """
 
 
 def render_page(result: Mapping[str, Any]) -> str:
     """Render the result of a demo as a complete HTML page."""
-    events = "\n".join(_render_event_line(event) for event in result["events"] if event["kind"] != "event")
     problems = "".join(f"<li>{escape(problem)}</li>" for problem in result["problems"])
     return f"""<!doctype html>
 <html lang="en">
@@ -97,10 +99,30 @@ def render_page(result: Mapping[str, Any]) -> str:
 <h2>etcd {format_etcd_versions(result)}</h2>
 <div class="wide">{_render_steps_table(result["steps"])}</div>
 {"".join(f"<p>{escape(line)}</p>" for line in format_write_statistics(result))}
-<h2>Events</h2>
-<pre class="wide">{events}</pre>
+<h2>What etcd did</h2>
+{_render_membership_changes(result)}
+{_render_events(result["events"])}
 </html>
 """
+
+
+def _render_membership_changes(result: Mapping[str, Any]) -> str:
+    """Render the changes of the membership as a table, each below the step during which it was observed."""
+    rows = [(step["at"], f"<th>{escape(step['what'])}</th>") for step in result["steps"]]
+    rows += [(change["at"], f"<td>{escape(change['what'])}</td>") for change in result["changes"]]
+    body = "".join(
+        f"<tr><td>{time:.1f} s</td>{cell}</tr>" for time, cell in sorted(rows, key=lambda row: row[0])
+    )
+    return f'<table class="changes">{body}</table>'
+
+
+def _render_events(events: Sequence[Mapping[str, Any]]) -> str:
+    """Render the events of CloudFormation's resources and of the machines, folded away unless one has failed."""
+    lines = [_render_event_line(event) for event in events if event["kind"] != "event"]
+    state = " open" if any(event.get("status") == "FAILED" for event in events) else ""
+    summary = f"<summary>{len(lines)} events of CloudFormation's resources and of the machines</summary>"
+    text = "\n".join(lines)
+    return f'<details{state}>{summary}<pre class="wide">{text}</pre></details>'
 
 
 def _render_steps_table(steps: Iterable[Mapping[str, Any]]) -> str:
@@ -279,7 +301,10 @@ class _TimelineDrawing:
             yield _draw_box("band", x + 1, 4, width - 2, self.bottom - 4, f"{step['seconds']:.1f} s")
             has_unit = not self.events and step["from"] != step["to"] and width >= STEP_TITLE_WIDTH
             unit = " members" if has_unit else ""
-            yield _draw_text(x + 6, 21, format_short_step_title(step) + unit, 'class="step"')
+            title_x = min(
+                x + 6, SVG_WIDTH - SHORT_STEP_TITLE_WIDTH
+            )  # The last step can be narrower than its title.
+            yield _draw_text(title_x, 21, format_short_step_title(step) + unit, 'class="step"')
         for time in compute_axis_ticks(self.begin, self.end):
             yield _draw_line(
                 "grid", (self.time_to_x(time), self.bottom), (self.time_to_x(time), self.bottom + 4)

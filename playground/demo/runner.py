@@ -24,6 +24,7 @@ from playground.demo.timeline import (
     get_healthy_member_roles_by_label,
     label_members_by_address,
     label_running_instances_by_address,
+    list_membership_changes,
 )
 from playground.load.client_bundle import ClientBundleLoader, load_no_bundle
 from playground.load.connections import Connections, NoResponseError
@@ -302,10 +303,8 @@ class Demo:
         events = report.extract_timeline_events(
             self._playground.journal.read_records(), self._started, labels
         )
-        role_history = [
-            (round(time - self._started, 3), get_healthy_member_roles_by_label(view, labels))
-            for time, view, _ in history
-        ]
+        views = [(round(time - self._started, 3), view) for time, view, _ in history]
+        role_history = [(time, get_healthy_member_roles_by_label(view, labels)) for time, view in views]
         times = [row["at"] + row["seconds"] for row in self._step_results]
         times += [event["at"] for event in events] + [time for time, _ in role_history]
         writes = report.serialize_statistics(ledger.compute_statistics())
@@ -328,6 +327,7 @@ class Demo:
             "writes": {**writes, "lost": None if lost is None else len(lost), "errors": dict(ledger.errors)},
             "plain_client": {"acked": plain.acked, "failed": plain.failed},
             "events": events,
+            "changes": list_membership_changes(views, labels),
             "members": build_member_role_bars(role_history, events, round(max(times, default=0.0), 3)),
             "latency": [
                 [round(moment, 3), round(milliseconds, 3)]

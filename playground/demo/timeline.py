@@ -1,4 +1,4 @@
-"""Compute the timeline of a run: the members' labels, and when each was booting, learner, voter or leader.
+"""Compute the timeline of a run: the members' labels, their roles over time, and the changes of the membership.
 
 This module does no I/O. It identifies members by address, because two members have the same name while one replaces
 the other.
@@ -6,7 +6,8 @@ the other.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import Any
 
 from etcd_resize.model.membership import ClusterView, Member, parse_host
@@ -62,6 +63,56 @@ def get_healthy_member_roles_by_label(view: ClusterView, labels: Mapping[str, st
         for member in view.members
         if member.health.serving and member.name
     }
+
+
+def list_membership_changes(
+    history: Sequence[tuple[float, ClusterView]], labels: Mapping[str, str]
+) -> list[dict[str, Any]]:
+    """List when members joined, were promoted, took over the leadership and left, in the order of time.
+
+    ``history`` pairs each time with the cluster as it was observed then, and ``labels`` maps addresses to labels.
+    Each change has the keys ``at`` and ``what``.
+    """
+    names = {
+        member.id: labels.get(get_member_address(member), get_member_address(member))
+        for _, view in history
+        for member in view.members
+    }
+    leaders = [(time, view.leader.id) for time, view in history if view.leader]
+    changes = [
+        (time, f"{names[leader]} took over the leadership from {names[previous]}")
+        for (_, previous), (time, leader) in pairwise(leaders)
+        if leader != previous
+    ]
+    for member_id, name in names.items():
+        changes += [(time, f"{name} {change}") for time, change in _trace_member(member_id, history)]
+    return [{"at": time, "what": what} for time, what in sorted(changes, key=lambda change: change[0])]
+
+
+def _trace_member(
+    member_id: int, history: Sequence[tuple[float, ClusterView]]
+) -> Iterator[tuple[float, str]]:
+    """Yield the time and the description of a member's arrival, promotion and departure.
+
+    A lagging member can report an outdated membership, so only the first and the last observations count.
+    """
+    observations = [
+        (index, time, member)
+        for index, (time, view) in enumerate(history)
+        for member in view.members
+        if member.id == member_id
+    ]
+    (first_index, joined_at, member), (last_index, _, _) = observations[0], observations[-1]
+    if member.is_learner:
+        yield joined_at, "joined as a learner"
+        if voter_times := [time for _, time, observed in observations if not observed.is_learner]:
+            yield voter_times[0], "was promoted to a voter"
+    elif any(view.members for _, view in history[:first_index]):
+        yield joined_at, "joined and became a voter"  # It was a learner only between two polls.
+    else:
+        yield joined_at, "started the cluster"
+    if last_index + 1 < len(history):
+        yield history[last_index + 1][0], "left the cluster"
 
 
 def get_event_member_label(event: Mapping[str, Any]) -> str:

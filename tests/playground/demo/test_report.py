@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -20,6 +21,7 @@ from playground.demo.timeline import (
     build_member_role_bars,
     get_healthy_member_roles_by_label,
     label_members_by_address,
+    list_membership_changes,
 )
 from playground.load.writer import WriteStatistics
 
@@ -141,6 +143,10 @@ RESULT: dict[str, Any] = {
     "writes": {**report.serialize_statistics(WRITE_STATISTICS), "lost": 0, "errors": {}},
     "plain_client": {"acked": 300, "failed": 2},
     "events": EVENTS,
+    "changes": [
+        {"at": 3.0, "what": "etcd-1 started the cluster"},
+        {"at": 14.0, "what": "etcd-2 joined as a learner"},
+    ],
     "members": build_member_role_bars(ROLE_HISTORY, EVENTS, 41.0),
     "latency": [[3.0, 2.0], [3.25, 30.0], [11.0, 2500.0], [30.0, 3.0]],
 }
@@ -198,7 +204,55 @@ def test_a_replaced_member_and_its_successor_have_different_labels() -> None:
     assert [(event["at"], event.get("member")) for event in events] == [(1.0, None), (10.0, "etcd-1 (2)")]
 
 
+def describe_changes(*views: ClusterView) -> list[str]:
+    changes = list_membership_changes([*enumerate(views)], label_members_by_address(views))
+    return [f"{change['at']}: {change['what']}" for change in changes]
+
+
+def test_changes_tell_who_joined_was_promoted_took_over_and_left() -> None:
+    unstarted = replace(build_member(2, health=Health(serving=False), is_learner=True), name="")
+    following_second = replace(SERVING, leader=2)
+    first, second = (build_member(number, health=following_second) for number in (1, 2))
+    assert describe_changes(
+        build_cluster_view(),
+        ONE_MEMBER_CLUSTER,
+        build_cluster_view(build_member(1), unstarted),
+        build_cluster_view(build_member(1), build_member(2, is_learner=True)),
+        TWO_MEMBER_CLUSTER,
+        build_cluster_view(first, second),
+        build_cluster_view(second),
+    ) == [
+        "1: etcd-1 started the cluster",
+        "2: etcd-2 joined as a learner",
+        "4: etcd-2 was promoted to a voter",
+        "5: etcd-2 took over the leadership from etcd-1",
+        "6: etcd-1 left the cluster",
+    ]
+
+
+def test_member_that_is_down_or_missing_from_an_outdated_view_has_not_left() -> None:
+    dead = build_cluster_view(*(build_member(number, health=Health(serving=False)) for number in (1, 2)))
+    assert describe_changes(
+        ONE_MEMBER_CLUSTER, TWO_MEMBER_CLUSTER, ONE_MEMBER_CLUSTER, TWO_MEMBER_CLUSTER, dead
+    ) == ["0: etcd-1 started the cluster", "1: etcd-2 joined and became a voter"]
+
+
 # ---- the page ----
+
+
+def test_page_lists_the_changes_by_step_and_folds_the_resources_away_unless_one_has_failed() -> None:
+    succeeded = [event for event in EVENTS if event.get("status") != "FAILED"]
+    visible, _, folded = page.render_page(RESULT | {"events": succeeded}).partition("<details>")
+    changes = visible.partition("What etcd did")[2]
+    assert re.findall(r">([^<>]+)</t[dh]></tr>", changes) == [
+        "create the stack with 1",
+        "etcd-1 started the cluster",
+        "grow 1 → 2",
+        "etcd-2 joined as a learner",
+        "delete the stack",
+    ]
+    assert "Custom::EtcdMember" in folded
+    assert "<details open>" in page.render_page(RESULT)
 
 
 def find_elements_with_tooltip(svg: str, css_class: str) -> list[ET.Element]:

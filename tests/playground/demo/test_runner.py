@@ -88,6 +88,10 @@ def test_run_in_which_the_leader_leaves_succeeds_and_is_reported(run: DemoHarnes
     roles = {(bar["name"], bar["role"]) for bar in result["members"]}
     # Its time as a learner may fall between two polls.
     assert roles >= {("etcd-2", "booting"), ("etcd-2", "leader")}
+    assert [change["what"] for change in result["changes"]][-2:] == [
+        "etcd-1 took over the leadership from etcd-2",
+        "etcd-2 left the cluster",
+    ]
     assert result["etcd"].startswith("3.")
 
     report.write_report_files(
@@ -107,6 +111,7 @@ def test_a_leader_dies_and_is_replaced(run: DemoHarness) -> None:
     assert [step["Replace1"] for step in run.cloud.deployed if "Replace1" in step] == ["green"]
     assert result["writes"]["retried"] > 0, "no write has noticed the dead member"
     assert (result["demo"], result["steps"][1]["members"]) == ("replace", ["etcd-1", "etcd-2", "etcd-3"])
+    assert "etcd-1 left the cluster" in [change["what"] for change in result["changes"]]
 
 
 def test_a_failed_deployment_ends_the_run_and_remaining_machines_are_reported(run: DemoHarness) -> None:
