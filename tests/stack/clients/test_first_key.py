@@ -34,6 +34,7 @@ def test_trial_host_writes_a_key_without_any_permission_in_aws(
         groups = ec2.describe_security_groups()["SecurityGroups"]
         printed = shell.run_verbatim(['export TMPDIR="$PWD"', *launch, 'echo "$host"', 'echo "$keys"'])
         *_, address, keys = printed.splitlines()
+        assert "etcd3:" not in printed, "the steps show the settings for Patroni"
 
         (machine,) = host.machines
         (instance,) = ec2.describe_instances(InstanceIds=[machine.instance])["Reservations"][0]["Instances"]
