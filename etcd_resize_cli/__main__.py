@@ -6,6 +6,7 @@ import argparse
 import atexit
 import gc
 import io
+import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -128,6 +129,8 @@ def main(argv: list[str] | None = None) -> int:
     If ``vpc`` or ``connect`` fails, also print a text to stdout that makes the calling shell command fail.
     """
     if argv is None:
+        if "_ARGCOMPLETE" in os.environ:  # The user has pressed Tab.
+            load_subcommand("completion").complete_command_line(build_parser())
         # Let ``etcd-resize … | head`` end without an error.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         signal.signal(signal.SIGTERM, print_notes_and_terminate)
@@ -144,6 +147,8 @@ def main(argv: list[str] | None = None) -> int:
         with wrap_output(includes_stdout=output is Output.MESSAGES), ExitStack() as output_context:
             if arguments.command == "help":
                 return (status := print_topic(arguments.topic))
+            if arguments.command == "completion":
+                return (status := load_subcommand("completion").print_script(arguments.shell))
             return (status := _run_command_and_report_errors(arguments, command_line, output_context))
     except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
         return 1

@@ -2,7 +2,8 @@
 
 A module has a function ``run``, which takes the account, the stack name and the parsed arguments, and returns the
 exit status. If the subcommand has arguments of its own, the module also has a function ``add_arguments``. Only
-``help`` has no ``run``, because it needs no account. ``catalog`` declares the name and the traits of each subcommand.
+``help`` and ``completion`` have no ``run``, because they need no account. ``catalog`` declares the name and the traits
+of each subcommand.
 
 argparse's ``Namespace`` does not leave this package. ``inputs`` converts it into typed values.
 

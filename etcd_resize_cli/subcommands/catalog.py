@@ -161,10 +161,17 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             output=Output.VERBATIM,
         ),
     ),
-    "read the manual": (
+    "get help in the terminal": (
         SubcommandSpec(
             "help",
             "print a page of the manual, or list the topics; this works offline",
+            needs_stack=False,
+            is_offline=True,
+            output=Output.VERBATIM,
+        ),
+        SubcommandSpec(
+            "completion",
+            "print the script with which Tab completes commands in a shell; this works offline",
             needs_stack=False,
             is_offline=True,
             output=Output.VERBATIM,

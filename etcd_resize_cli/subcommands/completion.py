@@ -1,0 +1,81 @@
+"""Define the subcommand ``etcd-resize completion``, and complete the command line when the user presses Tab.
+
+argcomplete's script runs the command for each Tab, so a saved script stays valid after an upgrade.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+import argcomplete
+from argcomplete.completers import FilesCompleter
+
+from etcd_resize_cli.manual import MERGED_TOPICS, load_manual
+
+UNREACHABLE_NARGS = 200
+"""The number of ``NAME=VALUE`` arguments that the parser expects during a completion. With ``*``, it would expect no
+more of them after an option, although the command accepts them there."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize completion``."""
+    parser.add_argument("shell", choices=["bash", "zsh"], metavar="SHELL", help="bash or zsh")
+
+
+def print_script(shell: str) -> int:
+    """Print the script that registers the completion in a shell, and return the exit status."""
+    print(argcomplete.shellcode(["etcd-resize"], shell=shell))
+    return 0
+
+
+def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
+    """Send the completions of the line in the environment variable ``COMP_LINE`` to the shell, and exit."""
+    # argparse has no public API to list the arguments of a parser.
+    (subcommands,) = root_parser._get_positional_actions()  # noqa: SLF001
+    parsers: Any = subcommands.choices
+    # The modules of the subcommands are slow to load, so only those that the line names get their arguments.
+    for command in parsers.keys() & os.environ["COMP_LINE"].split():
+        parsers[command].load_arguments()
+        for action in parsers[command]._get_positional_actions():  # noqa: SLF001
+            if action.dest == "topic":
+                action.completer = _list_topics
+            elif action.dest == "words":
+                action.completer, action.nargs = (
+                    partial(_list_assignments, command=command),
+                    UNREACHABLE_NARGS,
+                )
+    argcomplete.autocomplete(root_parser, always_complete_options=False)
+
+
+def _list_topics(**_: object) -> list[str]:
+    """List the topics of the manual."""
+    return [*load_manual().topics, *MERGED_TOPICS]
+
+
+def _list_assignments(command: str, prefix: str, **_: object) -> list[str]:
+    """List ``NAME=`` for each parameter that the subcommand takes, or the allowed values once a name is complete."""
+    declarations = _load_parameter_declarations(command)
+    name, equals, _value = prefix.partition("=")
+    if equals and name in declarations:
+        return [f"{name}={value}" for value in declarations[name].get("AllowedValues", ())]
+    files = FilesCompleter()(prefix) if command == "user-data" else []
+    return [*(f"{name}=" for name in declarations), *files]
+
+
+def _load_parameter_declarations(command: str) -> Mapping[str, Mapping[str, Any]]:
+    """Return the parameters of the template that the subcommand deploys, by their names."""
+    # These imports load the YAML parser and boto3, for which the script and the other completions should not wait.
+    from etcd_resize_cli import release_files  # noqa: PLC0415
+
+    if command != "role":
+        return dict(release_files.load_template()["Parameters"])
+    from etcd_resize_cli.deployment import role_stacks  # noqa: PLC0415
+
+    # The role with a prefix has all parameters of the default role. The prefix itself is an option.
+    declarations = dict(release_files.load_template(role_stacks.PREFIX_ROLE_TEMPLATE_NAME)["Parameters"])
+    del declarations[role_stacks.TEMPLATE_PREFIX_PARAMETER]
+    return declarations
