@@ -16,6 +16,7 @@ from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, re
 from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud import denials, outages
+from etcd_resize_cli.cloud.rate_limits import RateLimiter
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES
 
@@ -32,6 +33,10 @@ FAILED_ZONE_ATTEMPTS = 3
 """How often a call is attempted that fails because of the instance's zone. A repair must not wait for that zone."""
 EXPIRED_CREDENTIALS_ATTEMPTS = 2
 """How often a call is attempted with expired credentials. One retry lets botocore refresh them, if it can."""
+LOG_SEARCHES_PER_SECOND = 5
+"""The lowest quota of FilterLogEvents in any region. It cannot be raised."""
+LOG_SEARCH_BURST = 15
+"""How many calls of FilterLogEvents are sent without a delay. That is enough for three clusters."""
 
 
 def _limit_retries_in_failed_zone(
@@ -75,6 +80,7 @@ class Account:
         denials.register_handlers(self._session.events)
         request_tokens.register_handlers(self._session.events)
         self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
+        self.log_search_limiter = RateLimiter(LOG_SEARCHES_PER_SECOND, LOG_SEARCH_BURST)
 
     @property
     def region(self) -> str:
@@ -110,6 +116,10 @@ class Account:
             f"needs-retry.{client.meta.service_model.service_id.hyphenize()}",
             _limit_retries_with_expired_credentials,
         )
+        if service == "logs":
+            client.meta.events.register(
+                "before-send.cloudwatch-logs.FilterLogEvents", self.log_search_limiter.wait_for_turn
+            )
         if service == "s3":
             client.meta.events.register("needs-retry.s3.PutObject", get_conflict_retry_delay)
         if service == "ec2":

@@ -26,6 +26,8 @@ SEARCH_WINDOWS_HOURS = (2, 26, 32 * 24)
 CloudWatch returns the oldest lines first, so a longer period is searched only if the shorter one has no result.
 """
 SEARCH_TIMEOUT_SECONDS = 5.0
+MAX_PACING_SECONDS = 120.0
+"""How long a search may wait for its turns under AWS's quota, in addition to its timeout."""
 _PURPOSE = "check the last runs of the scheduled jobs"
 
 
@@ -35,7 +37,7 @@ def fetch_job_failures(
     """Return the failure of each of these jobs whose last run is known to have failed.
 
     A log that cannot be read completely within the timeout is reported as a skipped step, because its remaining lines
-    could contain a success.
+    could contain a success. The time that a search waits behind those of other clusters does not count.
     """
     failures: dict[Job, JobFailure] = {}
 
@@ -47,10 +49,16 @@ def fetch_job_failures(
     # Python waits for the threads of an executor before it exits, so a call that hangs would block the command.
     threads = [Thread(target=search_log, args=(job,), daemon=True) for job in jobs]
     deadline = time.monotonic() + timeout_seconds
+
+    def get_remaining_seconds(thread: Thread) -> float:
+        delay = account.log_search_limiter.get_total_delay(thread)
+        return deadline + min(delay, MAX_PACING_SECONDS) - time.monotonic()
+
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(max(0.0, deadline - time.monotonic()))
+        while thread.is_alive() and (seconds := get_remaining_seconds(thread)) > 0:
+            thread.join(seconds)
         if thread.is_alive():
             denials.record_failure(
                 _PURPOSE, TimeoutError(f"the search of the logs timed out after {timeout_seconds:g} s")
