@@ -350,7 +350,7 @@ class KmsKeyHandler(MinistackHandler):
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Schedule the deletion of a KMS key, but keep the key usable for S3.
 
-        The key gets a marker that exempts it from ``enforce_kms_key_state``.
+        The key gets a marker that exempts it from the checks in ``s3.encryption``.
         """
         (internals.kms._resolve_key(physical) or {})["_left"] = True
         super().delete(request, physical)

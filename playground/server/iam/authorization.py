@@ -21,6 +21,7 @@ from typing import Any
 from playground.server import internals
 from playground.server.iam import denials
 from playground.server.internals import Record
+from playground.server.s3.encryption import find_kms_key
 
 BOUNDARY_PROPERTY = "PermissionsBoundary"
 USER_TOKEN_PREFIX = "role/"  # noqa: S105 - not a secret
@@ -133,10 +134,15 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
         )
         results = {denials.BOUNDARY_POLICY: evaluator.evaluate(request, *boundaries)} if boundaries else {}
         result = evaluator.evaluate(request, policies)
-        if action.startswith("kms:") and (key := internals.kms._resolve_key(resource)):
-            results["resource-based policy"] = evaluator.evaluate_resource_policy(key["Policy"], request)
-            # A role that the key's policy names needs no permission of its own.
-            result = evaluator.combine_resource_policy(result, request, key["Policy"], account)
+        if action.startswith("kms:") and (key := find_kms_key(resource)):
+            results["resource-based policy"] = evaluate_resource_policy(
+                key["Policy"], request, session.role_name
+            )
+            # In the key's own account, a role that its policy names needs no permission of its own.
+            owner = key["Arn"].split(":")[4]
+            result = evaluator.combine_resource_policy(
+                result, _as_role(request, session.role_name), key["Policy"], owner
+            )
         if action.startswith("s3:") and (bucket := _find_bucket_policy(resource)):
             policy, owner = bucket
             verdict = evaluate_resource_policy(policy, request, session.role_name)
@@ -161,11 +167,14 @@ def _find_bucket_policy(resource: str) -> tuple[str, str] | None:
 
 
 def evaluate_resource_policy(policy: str, request: Any, role_name: str) -> Any:
-    """Evaluate the policy of a bucket or a key for a request of a role.
+    """Evaluate the policy of a bucket or a key for a request of a role."""
+    return internals.iam_evaluator.evaluate_resource_policy(policy, _as_role(request, role_name))
+
+
+def _as_role(request: Any, role_name: str) -> Any:
+    """Return a request as the policy of a resource sees it.
 
     On AWS, ``aws:PrincipalArn`` is the ARN of the role, and not that of its session. All requests count as encrypted.
     """
     role_arn = internals.iam._roles.get(role_name, {}).get("Arn", request.principal_arn)
-    return internals.iam_evaluator.evaluate_resource_policy(
-        policy, replace(request, principal_arn=role_arn, secure_transport=True)
-    )
+    return replace(request, principal_arn=role_arn, secure_transport=True)
