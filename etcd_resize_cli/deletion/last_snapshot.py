@@ -110,7 +110,8 @@ def forecast_deletion(account: Account, stack: Stack) -> DeletionForecast:
     plan = plan_deletion(evidence)
     departure = _forecast_departure(account, stack, evidence.assessment) if has_joined else None
     forecast = DeletionForecast(evidence.assessment, departure=departure)
-    if refusal := plan.refusal:
+    key_problems = health.select_problems("key") if plan.takes_final_snapshot else []
+    if refusal := plan.refusal or next(iter(key_problems), None):
         has_own_advice = refusal.kind in {"login", "password"} or not refusal.command
         return replace(
             forecast, obstacle=str(refusal) if has_own_advice else f"{refusal.text}. Run {refusal.command}"

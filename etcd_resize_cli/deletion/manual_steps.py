@@ -21,6 +21,7 @@ from etcd_resize_cli.cloud.resource_inventory import KMS_KEY_TYPE
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS, build_removal_step
+from etcd_resize_cli.deletion.snapshot_key import find_key_error
 from etcd_resize_cli.deletion.unsaved_data import (
     had_foreign_voters,
     list_remaining_instances,
@@ -146,7 +147,18 @@ def _list_steps_to_save_data(
 ) -> Iterable[_Step]:
     """Yield the steps that lead to a snapshot in S3. A diverged member can be healthy as a cluster of its own."""
     folder = f"s3://{bucket or 'YOUR_BUCKET'}/{stack.cluster_name}/{SNAPSHOTS_PREFIX}"
-    commands = _SnapshotCommands(folder, options, stack.parameters.has_tls, time.time())
+    key_error = find_key_error(account, stack, bucket)
+    upload_options = ("--sse", "AES256") if key_error else ()
+    commands = _SnapshotCommands(folder, options, stack.parameters.has_tls, time.time(), upload_options)
+    if key_error:
+        yield (
+            (
+                f"You cannot upload with the key {stack.parameters.snapshot_key}, so the next commands store the data"
+                " without it, and every role that may read the bucket can read the data. To use another key, replace"
+                " AES256 with aws:kms --sse-kms-key-id and its ARN."
+            ),
+            [],
+        )
     divergences = read_divergences(account, stack) or ()
     unsaved_ids = {entry.instance for entry in divergences if not entry.snapshot}
     if diverged := [voter for voter in voters if voter.id in unsaved_ids]:
@@ -184,11 +196,12 @@ class _SnapshotCommands:
     options: str
     has_tls: bool
     now: float
+    upload_options: tuple[str, ...]
 
     def save_healthy_member(self, instance: MemberInstance, health_check: str) -> list[str]:
         """Return the commands that save a member's data as a complete snapshot, if it passes the health check."""
         name = f"{snapshot_names.format_name_prefix(self.now, last=True)}-manual.db"
-        upload = self._format_s3_command("cp", name, self.folder + name)
+        upload = self._format_s3_command("cp", name, self.folder + name, *self.upload_options)
         return [self._select_member(instance), health_check, f"etcdctl snapshot save {name}", upload]
 
     def save_each_member(self, instances: Iterable[MemberInstance], name_prefix: str) -> list[str]:
@@ -197,7 +210,7 @@ class _SnapshotCommands:
         for instance in instances:
             name = snapshot_names.format_name(name_prefix, 0, f"{instance.member}-{instance.address}.db")
             file_name = f"{instance.address}.db"
-            upload = self._format_s3_command("cp", file_name, self.folder + name)
+            upload = self._format_s3_command("cp", file_name, self.folder + name, *self.upload_options)
             lines.append(
                 f"{self._select_member(instance)} && revision=$({_READ_REVISION_COMMAND})"
                 f" && etcdctl snapshot save {file_name} && {upload.replace('Z-r0-', 'Z-r$revision-')}"

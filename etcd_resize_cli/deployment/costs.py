@@ -124,6 +124,8 @@ def estimate_member_and_snapshot_costs(parameters: StackParameters) -> Iterator[
     limit = compute_max_snapshot_age(parameters.snapshot_rate, 0)
     snapshots_per_day = 86400 * MAX_SNAPSHOT_AGE_INTERVALS / limit if limit else 0
     yield from estimate_snapshot_costs(parameters, snapshots_per_day)
+    if parameters.snapshot_key:
+        yield "requests for SnapshotKeyArn", estimate_snapshot_key_cost(snapshots_per_day)
     has_own_zone = parameters.domain != "off" and not parameters.hosted_zone_id
     yield "a KMS key and a hosted zone", KMS_KEY_PRICE * parameters.has_tls + HOSTED_ZONE_PRICE * has_own_zone
 
@@ -138,6 +140,15 @@ def estimate_snapshot_costs(parameters: StackParameters, snapshots_per_day: floa
         snapshots_per_month
         * (CROSS_ZONE_PROBABILITY * CROSS_ZONE_GB_PRICE + UPLOAD_REQUESTS_PER_GB * S3_PUT_PRICE),
     )
+
+
+def estimate_snapshot_key_cost(snapshots_per_day: float) -> float:
+    """Return the monthly cost of the requests with which a stack tests and uses the user's KMS key.
+
+    Each health report uploads one part, and each part of a snapshot of 1 GB needs a request to KMS.
+    """
+    parts = snapshots_per_day * HOURS_PER_MONTH / 24 * UPLOAD_REQUESTS_PER_GB
+    return MINUTES_PER_MONTH * 2 * (S3_PUT_PRICE + KMS_DECRYPT_PRICE) + parts * KMS_DECRYPT_PRICE
 
 
 def estimate_monitoring_costs(parameters: StackParameters, watch_resources: Template) -> Iterator[CostItem]:

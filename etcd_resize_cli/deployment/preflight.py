@@ -25,7 +25,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
 from etcd_resize_cli.cloud.stacks import find_stack, get_stack
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment import quota
+from etcd_resize_cli.deployment import kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
 from etcd_resize_cli.diagnosis.zones.placement import describe_critical_zone, suggest_safer_size
 from etcd_resize_cli.errors import CommandError
@@ -69,6 +69,7 @@ def run_preflight_checks(
         _check_instance_type_in_zones,
         _check_dns_conflicts,
         _check_image_is_parameter,
+        kms_keys.check_new_keys,
     )
     shortages = _check_account_limits(account, name, values, before, command_line)
     if obstacles := obstacles + (shortages if enforce_quota else []):

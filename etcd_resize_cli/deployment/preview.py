@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
+from etcd_resize.model.kms_keys import describe_key_changes
 from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -37,6 +38,7 @@ def summarize_changes(
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
         yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
+    yield from describe_key_changes(before, after) if before else ()
     remaining = [
         change
         for change in changes

@@ -38,6 +38,7 @@ from etcd_resize_cli.cloud.stacks import (
     find_deleted_failed_stack,
     find_stack,
 )
+from etcd_resize_cli.deployment import kms_keys
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.outdated_role import (
     is_role_outdated,
@@ -206,7 +207,9 @@ def choose_service_role_and_prepare_stack(
         ):
             _require_up_to_date_role(account, role, created_stack if requested is None else None)
             unchanged = created_stack.parameters.items() if created_stack else ()
-            _require_within_reach(role, dict(item for item in values.items() if item not in unchanged))
+            changed = dict(item for item in values.items() if item not in unchanged)
+            _require_within_reach(role, changed)
+            kms_keys.require_role_allows_keys(account, role, changed)
     if created_stack and choice.parameters and requested is not None and not changer.dry_run:
         changer.echo(
             f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} requires."

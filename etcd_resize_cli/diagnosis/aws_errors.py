@@ -192,7 +192,9 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
-        "A KMS key is disabled, or about to be deleted. If it is the stack's key, run `etcd-resize repair`.",
+        "A KMS key is disabled, or about to be deleted. If it is the key of the stack's certificates, run"
+        " `etcd-resize repair`. For a key of your own, see"
+        " [KMS key is unusable](../incidents/failed-snapshot.md#kms-key-is-unusable).",
         needs_intact_stack=True,
         applies_at_runtime=True,
     ),

@@ -16,6 +16,7 @@ from etcd_resize_cli.diagnosis.situation import Situation
 UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
 LOCKOUT_OBSTACLE = "a replacement would disconnect clients that cannot connect again"
 """The reason why a replacement that can wait is not advised while no name serves a new client."""
+KEY_OBSTACLE = "SnapshotKeyArn must be usable first"
 STARTING_OBSTACLE = "a member is still starting"
 
 
@@ -46,6 +47,7 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
             yield from _find_defragmentation_obstacles(situation)
         case Subcommand(("snapshot",) | ("snapshot", "--check")):
             yield from _find_access_obstacles(situation)
+            yield from [KEY_OBSTACLE] if situation.report.select_problems("key") else []
 
 
 def _find_interrupted_work(action: Action, situation: Situation) -> Iterator[str]:
@@ -112,6 +114,8 @@ def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterat
         for member in assessment.members
         if member.is_own and (member.name in action.members or not (action.members and member.is_wanted))
     ]
+    if report.select_problems("key") and any(member in assessment.voters for member in leaving):
+        yield KEY_OBSTACLE
     if not (action.zone or changed.keys() & {"SubnetIds", "InstanceType"}):
         yield from _find_failed_zones(situation, [member.name for member in leaving if member.is_wanted])
     if blocking := find_members_that_block_joins(assessment, leaving):

@@ -208,12 +208,12 @@ class RepairWorkflow:
             yield from _describe_repairs(operations.plan_certificate_renewal_retry(situation))
 
     def _check_given_up_members_exist(self) -> None:
-        """Raise CommandError if ``--give-up`` names something that is not a member of the stack."""
+        """Raise CommandError if ``--give-up`` names something that is neither a member nor a snapshot."""
         if not self._give_up:
             return
         names = self._operations.stack.parameters.member_names
         existing = {*names, *(instance.member for instance in self._operations.instances.list_instances())}
-        if unknown := sorted({*self._give_up} - existing):
+        if unknown := sorted(name for name in {*self._give_up} - existing if not name.startswith("s3://")):
             raise CommandError(f"there is no member {', '.join(unknown)}: the members are {', '.join(names)}")
 
     def _repair_resources(self, inventory: Inventory) -> None:

@@ -38,7 +38,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=parse_member_list,
         default=[],
         metavar="MEMBERS",
-        help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
+        help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact,"
+        " or pass over a snapshot whose KMS key is gone",
     )
     parser.add_argument("--dry-run", action="store_true", help="only print the next steps")
     add_recovery_options(parser)

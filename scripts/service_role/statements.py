@@ -71,10 +71,10 @@ The tag may be missing while a resource is being created. A security group rule 
 security group of the user.
 """
 
-KEYS_OMITTED_FROM_BOUNDARY = {"aws:ResourceTag/etcd-resize:abandoned"}
+KEYS_OMITTED_FROM_BOUNDARY = {"aws:ResourceTag/etcd-resize:abandoned", "kms:EncryptionContext:aws:s3:arn"}
 """The condition keys that only the roles' own policies test, because the boundary has no room for another statement.
 
-The boundary still limits these actions to the instances of members.
+The boundary still limits these actions to the instances of members, and to the objects that it allows in S3.
 """
 
 PARENT_NAME_FORMATS = {

@@ -72,8 +72,8 @@ def _is_in_health_report(job: Job, failure: JobFailure, report: HealthReport) ->
     """Return whether the health report has its own warning about a failure, with more specific advice."""
     if job == Job.SNAPSHOT_CHECK:
         return bool((report.snapshot_checked or {}).get("problem"))
-    if failure.problem.kind == "capacity":
-        return bool(report.select_problems("capacity"))
+    if failure.problem.kind in {"capacity", "key"}:
+        return bool(report.select_problems(failure.problem.kind))
     return job == Job.HEALING and failure.problem in report.findings.warnings
 
 

@@ -153,6 +153,21 @@ def copy_object(s3: Any, source: SourceObject, destination: Mapping[str, str], *
         s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
 
 
+def probe_upload(s3: Any, destination: Mapping[str, str], **attributes: object) -> str:
+    """Upload one part and abort the upload, and return the ARN of the KMS key that S3 has used, or an empty string.
+
+    A part needs the key both to encrypt and to decrypt, and leaves no object behind. The errors of boto3 are not
+    translated.
+    """
+    response = s3.create_multipart_upload(ChecksumAlgorithm="CRC32", **destination, **attributes)
+    upload = {**destination, "UploadId": response["UploadId"]}
+    try:
+        s3.upload_part(PartNumber=1, Body=b"test", ChecksumCRC32=_compute_crc32(b"test"), **upload)
+    finally:
+        _try_abort_upload(s3, upload)
+    return str(response.get("SSEKMSKeyId", ""))
+
+
 @contextmanager
 def _open_multipart_upload(
     s3: Any, destination: Mapping[str, str], **attributes: object
@@ -162,9 +177,13 @@ def _open_multipart_upload(
     try:
         yield upload
     except BaseException:
-        with suppress(BotoCoreError, ClientError):  # The bucket's lifecycle rule removes the parts otherwise.
-            s3.abort_multipart_upload(**upload)
+        _try_abort_upload(s3, upload)
         raise
+
+
+def _try_abort_upload(s3: Any, upload: Mapping[str, str]) -> None:
+    with suppress(BotoCoreError, ClientError):  # The bucket's lifecycle rule removes the parts otherwise.
+        s3.abort_multipart_upload(**upload)
 
 
 def _write_parts_in_parallel(

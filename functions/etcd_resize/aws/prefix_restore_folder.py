@@ -18,13 +18,16 @@ class PrefixRestoreFolder(SnapshotStore):
 
     def stream_object(self, key: str) -> Iterator[bytes]:
         """Yield the content of a large object in chunks."""
-        with self._translate_errors(f"read {key}"):
+        with self._translate_data_errors(f"read {key}"):
             yield from self._s3.get_object(Bucket=self._name, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
 
     def write_object(self, key: str, content: bytes) -> None:
-        """Store an object."""
-        with self._translate_errors(f"write {key}"):
-            self._s3.put_object(Bucket=self._name, Key=key, Body=content)
+        """Store an object that has etcd's keys or values."""
+        self._put_data(key, content)
+
+    def write_secret(self, key: str, secret: bytes) -> None:
+        """Store a secret that outlives a run, and so must not depend on the user's KMS key."""
+        self._put_object(key, secret)
 
     def presign_object(self, key: str) -> str:
         """Return a URL from which the proxy function, which has no permission to read the bucket, gets an object."""

@@ -16,6 +16,7 @@ from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.s3_uris import get_file_name
+from etcd_resize.model.snapshot_names import extract_revision
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.plans import (
     parse_snapshot_time,
@@ -23,7 +24,7 @@ from etcd_resize.planning.recovery.plans import (
     select_candidate_snapshots,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
-from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
+from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE, build_unreadable_snapshots_error
 from etcd_resize.planning.rules import find_quota_error
 from etcd_resize.planning.users import find_restored_cluster_login_error
 
@@ -138,6 +139,7 @@ class RestoreSources:
         uris: Collection[str],
         last_recovery: RecoveryRecord,
         failed_uris: Collection[str] = (),
+        give_up: Collection[str] = (),
     ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
         """Choose the data from which a repair restarts the cluster: the newest usable member or snapshot.
 
@@ -147,7 +149,8 @@ class RestoreSources:
         Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
         The last two are None if a member has the newest data. The list is empty if there is no data at all.
 
-        Raises Refused if the only sources are snapshots that cannot be restored.
+        Raises Refused if the only sources are snapshots that cannot be restored, or if a KMS key blocks the newest
+        data, and ``give_up`` does not name its snapshot.
         """
         # A repair does not start from the copies that a failed deletion has made, which have other names.
         file_name = get_file_name(last_recovery.snapshot_uri)
@@ -171,6 +174,8 @@ class RestoreSources:
         sources = rank_recovery_sources(dated_members, snapshots)
         for index, source in enumerate(sources):
             others = [*sources[:index], *sources[index + 1 :]]
+            if source.needs_key and source.uri not in give_up:
+                raise build_unreadable_snapshots_error(sources[index:], give_up)
             if source.member:
                 return [source, *others], None, None
             try:
@@ -179,6 +184,10 @@ class RestoreSources:
                         source.uri, LOGIN_MISMATCH_REMEDY
                     )
             except Refused as reason:
+                if (
+                    reason.problem.kind == "key"
+                ):  # An older snapshot might need no upload, and would lose writes.
+                    raise
                 sources[index] = replace(source, problem=str(reason))
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
             raise Refused(
@@ -235,4 +244,8 @@ def describe_snapshot_as_source(services: Services, uri: str) -> RecoverySource:
             parse_snapshot_time(uri),
         )
     except Refused as reason:
-        return RecoverySource("", uri, complete_until=parse_snapshot_time(uri), problem=str(reason))
+        source = RecoverySource("", uri, complete_until=parse_snapshot_time(uri), problem=str(reason))
+        if reason.problem.kind != "key":
+            return source
+        # The data is intact, so it keeps its rank.
+        return replace(source, revision=extract_revision(uri), problem=reason.problem.text, needs_key=True)

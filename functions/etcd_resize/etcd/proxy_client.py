@@ -107,6 +107,13 @@ class ProxyClient:
         """Raise Refused if new instances cannot reach these URLs. The error says what the subnets need."""
         self._call(operations.CheckUrlsReachable([*urls]))
 
+    def probe_encryption(self, cluster: str) -> str:
+        """Test that a snapshot can be stored, and return the ARN of the KMS key that it would get, or an empty string.
+
+        Raises Refused with the kind "key" if that key is unusable.
+        """
+        return self._call(operations.ProbeEncryption(cluster))
+
     def can_resolve(self, name: str) -> bool:
         """Return whether a DNS name resolves in the VPC."""
         return self._call(operations.CanResolve(name))

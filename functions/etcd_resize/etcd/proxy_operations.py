@@ -111,6 +111,10 @@ class CheckUrlsReachable(InstanceOperation[None], wire_name="reach"):
     urls: Sequence[str]
 
 
+class ProbeEncryption(InstanceOperation[str], wire_name="probe_encryption"):
+    cluster: str
+
+
 class CanResolve(InstanceOperation[bool], wire_name="resolves"):
     name: str
 

@@ -226,6 +226,10 @@ SHUTDOWN_TIMEOUT_SECONDS = 2.0
 POLL_INTERVAL_SECONDS = 0.05
 
 
+def _probe_encryption(folder: str) -> str:
+    return SnapshotUploadStore(os.environ["BUCKET"]).probe_encryption(folder)
+
+
 @dataclass
 class EtcdProxy:
     """Executes the requests of the other functions, and keeps its connection to etcd between invocations.
@@ -241,6 +245,7 @@ class EtcdProxy:
     can_resolve: Callable[[str], bool] = reachability.can_resolve
     probe_ports: Callable[..., PortProbes] = port_probes.probe_ports
     resolve_name: Callable[[str], list[str]] = reachability.resolve_name
+    probe_encryption: Callable[[str], str] = _probe_encryption
     _etcd: EtcdClient | None = None
     _access: operations.EtcdAccess | None = None
     _last_used_at: float = 0.0
@@ -488,6 +493,9 @@ ROUTES: Mapping[str, Route[_Invocation]] = index_routes(
     operations.RequestChallenge.route_to(lambda call, request: call.agents.request_challenge(request.identity)),
     operations.UploadLog.route_to(_Invocation.upload_log),
     operations.CheckUrlsReachable.route_to(lambda call, request: call.proxy.check_urls_reachable(request.urls)),
+    operations.ProbeEncryption.route_to(
+        lambda call, request: call.proxy.probe_encryption(f"{request.cluster}/snapshots/")
+    ),
     operations.CanResolve.route_to(lambda call, request: call.proxy.can_resolve(request.name)),
     operations.ResolveNames.route_to(
         lambda call, request: reachability.look_up_names(request.names, call.proxy.resolve_name, call.clock.sleep)

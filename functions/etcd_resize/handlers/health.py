@@ -47,6 +47,7 @@ from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.jobs import Job
+from etcd_resize.model.kms_keys import describe_bypassed_key, describe_unusable_key
 from etcd_resize.model.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.plan import Wait
@@ -111,6 +112,7 @@ def check_cluster_health(
             observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
         )
     observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
+    observed = _add_key_problem(stack, observed)
     if on_demand:
         observed = add_scheduled_stops(stack, add_live_data(stack, observed))
     observed = add_comparison_and_history(stack, observed, store=not (read_only or on_demand))
@@ -213,6 +215,22 @@ _OPTIONAL_READS = {
     Topic.DNS: _add_dns_problem,
 }
 """The reads that only inform. If one fails, the report says that its topic is unknown."""
+
+
+def _add_key_problem(stack: ManagedStack, observed: Observations) -> Observations:
+    """Test ``SnapshotKeyArn`` with the role that stores the snapshots, if the stack has such a key."""
+    if not (key := stack.settings.snapshot_key):
+        return observed
+    try:
+        used_key = stack.services.proxy.probe_encryption(stack.cluster)
+    except (Refused, Retryable) as error:
+        if error.problem.kind != "key":
+            return observed.with_unknown(Topic.SNAPSHOT_KEY, error.problem.text)
+        return replace(observed, key_problem=describe_unusable_key(key, error.problem))
+    # An update changes the bucket before the stored settings.
+    if used_key == key or (observed.deployed and observed.deployed.status.is_changing):
+        return observed
+    return replace(observed, key_problem=describe_bypassed_key(key, used_key))
 
 
 def _read_client_registry_or_problem(stack: ManagedStack) -> ClientRegistry | Problem:

@@ -107,6 +107,7 @@ def heal_dead_member(
             snapshot_age_ratio=report.snapshot_age_ratio,
             failed_zones=_try_list_failed_zones(stack) if current.members else frozenset(),
             divergences=report.observed.comparison.divergences,
+            is_key_unusable=report.observed.is_key_unusable,
         )
         plan = plan_healing(healing, replace_after)
         step = _choose_admitted_step(stack, view, plan.steps)
@@ -145,7 +146,7 @@ def heal_dead_member(
             if healing.lacks_capacity(desired)
         )
         obstacle = find_self_update_problem(healing.stack)
-        is_blocked = bool(obstacle) or (
+        is_blocked = bool(obstacle or healing.is_key_unusable) or (
             isinstance(step, Wait) and step.cause in {FAILED_ZONE_CAUSE, DIVERGED_CAUSE}
         )
         warnings = (*retirement_warnings, *capacity_warnings, *filter(None, [obstacle]))
@@ -272,6 +273,7 @@ def replace_outdated_members_if_due(
             snapshot_age_ratio=report.snapshot_age_ratio,
             healing=report.healing.step_text if report.healing else "",
             divergences=report.observed.comparison.divergences,
+            is_key_unusable=report.observed.is_key_unusable,
         )
         plan = plan_refresh(refreshing, days, hour)
         step = plan.steps[0] if plan.steps else None

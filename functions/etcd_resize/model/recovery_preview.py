@@ -83,6 +83,8 @@ class RecoverySource:
     """The reason why the snapshot cannot be restored, or why the member's data cannot be read."""
     is_damaged: bool = False
     """Whether ``problem`` is known to lie in the data itself. After any other problem, the data may be intact."""
+    needs_key: bool = False
+    """Whether ``problem`` is that the snapshot's KMS key is unusable."""
 
     @property
     def label(self) -> str:

@@ -60,7 +60,7 @@ class RecoveryRequest(FunctionOperation[RecoveryReply]):
     confirmed_summary: LeaseSummary | None = None
     """The summary of the data that the user has seen before confirming, or None if there was none."""
     give_up: tuple[str, ...] = ()
-    """The names of the members whose data the user has given up with ``--give-up``."""
+    """The members whose data the user has given up with ``--give-up``, and the URIs of such snapshots."""
     failed_sources: tuple[RecoverySource, ...] = ()
     """The members and snapshots from which this run of the command has already failed to start the cluster."""
     unstopped_instances: tuple[str, ...] = ()

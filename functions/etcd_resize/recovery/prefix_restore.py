@@ -113,7 +113,7 @@ def _create_secret_if_missing(stack: ManagedStack, folder: PrefixRestoreFolder) 
     stack.reload()
     key = format_proof_key(stack.cluster)
     if not stack.authority and not folder.read_object(key):
-        folder.write_object(key, secrets.token_hex().encode())
+        folder.write_secret(key, secrets.token_hex().encode())
 
 
 class PrefixRestore:

@@ -83,10 +83,12 @@ class RepairSources:
                     uris,
                     last_recovery,
                     {source.uri for source in failed_sources},
+                    self._request.give_up,
                 )
             )
-        except Refused:
-            check_unknown_data_is_given_up(None, unusable, self._request.give_up)
+        except Refused as reason:
+            if reason.problem.kind != "key":
+                check_unknown_data_is_given_up(None, unusable, self._request.give_up)
             raise
         # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
         if not any(source.member and not source.revision for source in sources):

@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from typing import Literal
 
-from playground.faults.histories.parameters import SETTING_VALUES
+from playground.faults.histories.parameters import EXAMPLE_KEY, SETTING_VALUES
 from playground.faults.world import FaultWorld
 from playground.host import tools
 
@@ -156,6 +156,8 @@ class SwitchSetting:
         """Return the stack parameters that make this change."""
         first, second = SETTING_VALUES[self.name]
         value = second if world.get_parameter(self.name) == first else first
+        if value == EXAMPLE_KEY:
+            value = world.playground.client("kms").create_key()["KeyMetadata"]["Arn"]
         return {self.name: value, **COMPANION_VALUES.get(self.name, {})}
 
 

@@ -28,8 +28,9 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release, install_released_command
 from tests.support.processes.installers import KUBEADM, run_installer_cluster
 from tests.support.stacks.client_certificates import read_issued_credentials, try_credentials_on_each_member
-from tests.support.stacks.cluster_keys import read_test_keys
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
+from tests.support.stacks.kms_keys import create_key
 from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
 pytestmark = pytest.mark.stack
@@ -401,6 +402,52 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
     assert f"this stack was deployed with release {read_version()}, and this is release" in printed
     assert (playground.describe_stack(world.stack) or {})["StackStatus"] == "UPDATE_ROLLBACK_COMPLETE"
     assert (world.fingerprint_machines(), read_test_keys(world)) == (machines, {b"kept"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "release",
+    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.14.0"],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_agents(
+    release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "keyless")
+    shell, key = DocShell(world, tmp_path), create_key(playground)
+    deploy_role = (
+        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
+    )
+    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
+    request.addfinalizer(lambda: shell.run_commands(["etcd-resize role --delete"]))
+    role = playground.get_outputs("etcd-resize-role")
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
+    parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    playground.start_stack_update(world.stack, {"LogRetentionDays": "7"}, RoleARN=role["RoleArn"])
+    assert playground.wait_for_stack_operation(world.stack) == "UPDATE_COMPLETE"
+    put_key(world, b"kept")
+    machines = world.fingerprint_machines()
+
+    assert "without a key first" in shell.run_commands([f"! etcd-resize deploy SnapshotKeyArn={key}"])
+    refused = playground.deploy(world.stack, {"ClusterSize": "1", "SnapshotKeyArn": key})
+    assert (refused.status, "without a key first" in refused.reason) == ("UPDATE_ROLLBACK_COMPLETE", True)
+    shell.run_commands(
+        ["etcd-resize snapshot", "etcd-resize deploy", f"etcd-resize deploy SnapshotKeyArn={key}"]
+    )
+    assert world.fingerprint_machines() == machines
+    foreign_key = key.replace(":000000000000:", ":222222222222:")
+    assert "run etcd-resize" in shell.run_commands([f"! etcd-resize deploy SnapshotCopyKeyArn={foreign_key}"])
+
+    (snapshot,) = re.findall(r"s3://\S+\.db", shell.run_commands(["etcd-resize snapshot"]))
+    shell.run_commands(["etcd-resize logs keyless-1", f"etcd-resize restore {snapshot} --yes"])
+    s3, bucket = playground.client("s3"), playground.get_outputs(world.stack)["SnapshotsBucket"]
+    for folder in ("_logs/", "keyless/restore/", "keyless/snapshots/last-"):
+        names = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket, Prefix=folder)["Contents"]]
+        assert {s3.head_object(Bucket=bucket, Key=name).get("SSEKMSKeyId") for name in names} == {key}
+    assert read_test_keys(world) == {b"kept"}
+    world.delete()
 
 
 @pytest.mark.parametrize(

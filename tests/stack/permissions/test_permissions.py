@@ -32,6 +32,8 @@ UNUSED_PERMISSIONS = {
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
     ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
     ("s3:PutObject", "/may/stacks/may/dns.json"): ONLY_AFTER_DNS_FAILURE,
+    ("kms:GenerateDataKey", "key/*"): "only with SnapshotKeyArn",
+    ("kms:Decrypt", "key/*"): "the same",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
@@ -161,7 +163,8 @@ def _build_instance_arn(role: Role, instance: str) -> str:
 
 
 def _get_grant_scope(grant: Grant, bucket: str) -> str:
-    """Return the bucket objects or nested stacks to which a permission applies, or else an empty string."""
-    if "-Member*" in grant.resource:
-        return "-Member*"
+    """Return the bucket objects, nested stacks or keys to which a permission applies, or else an empty string."""
+    for scope in ("-Member*", "key/*"):
+        if scope in grant.resource:
+            return scope
     return grant.resource.removeprefix(f"arn:aws:s3:::{bucket}") if grant.action.startswith("s3:") else ""

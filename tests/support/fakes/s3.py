@@ -16,6 +16,7 @@ from botocore.exceptions import ClientError
 BUCKET_NAME = "bucket"
 _HTTP_STATUSES = {
     "AccessDenied": HTTPStatus.FORBIDDEN,
+    "KMS.DisabledException": HTTPStatus.BAD_REQUEST,
     "NoSuchBucket": HTTPStatus.NOT_FOUND,
     "NoSuchKey": HTTPStatus.NOT_FOUND,
     "PreconditionFailed": HTTPStatus.PRECONDITION_FAILED,
@@ -37,6 +38,12 @@ class FakeS3:
     before_next_write: Callable[[], object] | None = None
     """A hook that runs once, between a writer's read and its write."""
 
+    default_key: str = ""
+    """The KMS key of the bucket's default encryption, or empty for S3's own."""
+    unusable_keys: set[str] = field(default_factory=set)
+    object_keys: dict[str, str] = field(default_factory=dict)
+    """The KMS key with which each object was written."""
+
     exceptions = SimpleNamespace(NoSuchKey=NoSuchKey)
 
     def get_object(self, **request: str) -> dict[str, Any]:
@@ -44,6 +51,7 @@ class FakeS3:
         key = _get_location(request)
         if key not in self.objects:
             raise _build_error("NoSuchKey", "GetObject")
+        self.use_key(self.object_keys.get(key, ""), "GetObject")
         return {"Body": io.BytesIO(self.objects[key]), "ETag": self.compute_etag(key)}
 
     def put_object(self, **request: Any) -> dict[str, str]:
@@ -57,6 +65,8 @@ class FakeS3:
             raise _build_error("NoSuchKey", "PutObject")
         if request.get("IfMatch", etag) != etag or ("IfNoneMatch" in request and etag):
             raise _build_error("PreconditionFailed", "PutObject")
+        kms_key = request.get("SSEKMSKeyId", "") if "ServerSideEncryption" in request else self.default_key
+        self.object_keys[key] = self.use_key(kms_key, "PutObject")
         self.objects[key] = request["Body"]
         return {"ETag": self.compute_etag(key)}
 
@@ -81,6 +91,12 @@ class FakeS3:
         body = self.objects.get(key)
         return "" if body is None else _hash_body(body)
 
+    def use_key(self, kms_key: str, operation: str) -> str:
+        """Return a KMS key, or raise S3's error if it is unusable."""
+        if kms_key in self.unusable_keys:
+            raise _build_error("KMS.DisabledException", operation, f"{kms_key} is disabled.")
+        return kms_key
+
     def _raise_if_broken(self, operation: str) -> None:
         if code := self.get_error_code():
             raise _build_error(code, operation)
@@ -95,10 +111,10 @@ def _get_location(request: dict[str, str]) -> str:
     return request["Key"] if request["Bucket"] == BUCKET_NAME else f"{request['Bucket']}/{request['Key']}"
 
 
-def _build_error(code: str, operation: str) -> ClientError:
+def _build_error(code: str, operation: str, message: str = "") -> ClientError:
     status = _HTTP_STATUSES.get(code, HTTPStatus.SERVICE_UNAVAILABLE)
     response = {
-        "Error": {"Code": code, "Message": status.phrase},
+        "Error": {"Code": code, "Message": message or status.phrase},
         "ResponseMetadata": {"HTTPStatusCode": status.value},
     }
     return (NoSuchKey if code == "NoSuchKey" else ClientError)(response, operation)

@@ -49,6 +49,8 @@ class LocalRestoreFolder(PrefixRestoreFolder):
         (self.root / key).parent.mkdir(parents=True, exist_ok=True)
         (self.root / key).write_bytes(content)
 
+    write_secret = write_object  # type: ignore[assignment]
+
     def presign_object(self, key: str) -> str:
         return (self.root / key).as_uri()
 

@@ -99,6 +99,7 @@ def expect_put_object(s3: Stubber, key: str, **condition: str) -> dict[str, Any]
         "Key": key,
         "Body": BodyRecorder(),
         "ContentType": "application/json",
+        "ServerSideEncryption": "AES256",
         **condition,
     }
     s3.add_response("put_object", {"ETag": '"2"'}, expected)

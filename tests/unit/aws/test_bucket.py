@@ -86,7 +86,8 @@ def test_presigned_url_uses_regional_host(monkeypatch: pytest.MonkeyPatch, regio
     monkeypatch.setattr("boto3.DEFAULT_SESSION", None)
     bucket = Bucket("snapshots")
     with Stubber(bucket._s3) as s3:
-        s3.add_response("put_object", {}, {"Bucket": "snapshots", "Key": ANY, "Body": b"document"})
+        expected = {"Bucket": "snapshots", "Key": ANY, "Body": b"document", "ServerSideEncryption": "AES256"}
+        s3.add_response("put_object", {}, expected)
         url = urlsplit(bucket.upload_and_presign_user_data(MEMBER, b"document"))
         s3.assert_no_pending_responses()
     query = {name: values[0] for name, values in parse_qs(url.query).items()}

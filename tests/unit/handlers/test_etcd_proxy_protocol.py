@@ -81,6 +81,7 @@ class Environment:
             lambda _: True,
             self.cluster.probe_ports,
             lambda _: ["10.0.0.1"],
+            lambda _: "arn:aws:kms:us-east-1:000000000000:key/example",
         )
         self.invocations: list[dict[str, Any]] = []
         self.client = ProxyClient(self._invoke, clock)
@@ -121,6 +122,7 @@ CALLS: dict[str, Callable[[Environment], object]] = {
     "challenge": lambda env: env.client.request_challenge(IDENTITY),
     "upload_log": lambda env: env.client.upload_log(IDENTITY, "https://bucket/log", 3, None),
     "reach": lambda env: env.client.check_urls_reachable(["https://bucket/etcd"]),
+    "probe_encryption": lambda env: env.client.probe_encryption("etcd"),
     "resolves": lambda env: env.client.can_resolve("etcd.internal"),
     "resolve_names": lambda env: env.client.resolve_names(["etcd.internal"]),
     "view": lambda env: env.gateway.view(),

@@ -42,6 +42,7 @@ class Topic(StrEnum):
     SNAPSHOT = "the age of the newest snapshot"
     SNAPSHOT_CHECK = "the result of the last snapshot check"
     SNAPSHOT_COPY = "the age of the newest copy of a snapshot"
+    SNAPSHOT_KEY = "whether SnapshotKeyArn is usable"
     FUNCTION_CERTIFICATE = "the expiry of the function's certificate"
     AUTHORITY = "the expiry of the certificate authority"
     DNS = "the result of the last change of the DNS records"
@@ -92,6 +93,8 @@ class Observations:
     """The maximum age of the newest snapshot, or None for no limit."""
     copy_status: SnapshotCopyRecord | None = None
     """The status of the newest snapshot copy, or None if the stack makes no copies."""
+    key_problem: Problem | None = None
+    """Why snapshots do not get the key that ``SnapshotKeyArn`` names. With the kind "key", none can be stored."""
     last_check: SnapshotCheckResult | None = None
     """The result of the last snapshot check, or None if there was none."""
     max_check_age: float | None = None
@@ -178,6 +181,11 @@ class Observations:
                 member for member in members if member.status.fatal_error or member.status.port_conflict
             ]
         return [cause for cause in find_causes(members, self.links) if cause.member not in explained]
+
+    @property
+    def is_key_unusable(self) -> bool:
+        """Return whether the user's KMS key is known to keep snapshots from being stored."""
+        return bool(self.key_problem and self.key_problem.kind == "key")
 
     @property
     def copy_age(self) -> float | None:

@@ -46,6 +46,7 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     yield from (
         Problem("unknown", f"{topic} is unknown ({reason})") for topic, reason in observed.unknown.items()
     )
+    yield from filter(None, [observed.key_problem])
     yield from _find_dns_warnings(observed)
     yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)

@@ -9,12 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import replace
+from itertools import takewhile
 
-from etcd_resize.errors import REPAIR_COMMAND, Refused
+from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.evidence import is_disk_full
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery.plans import SurvivingMembers
@@ -222,6 +224,18 @@ def check_unknown_data_is_given_up(
             f" {EXPIRED_SNAPSHOT_ADVICE}"
         )
     raise Refused(f"the newest data may still be on members that the repair cannot use ({reasons})", remedy)
+
+
+def build_unreadable_snapshots_error(sources: Iterable[RecoverySource], give_up: Collection[str]) -> Refused:
+    """Return the refusal to pass over the first of these ranked sources, whose KMS keys are unusable."""
+    blocked = [*takewhile(lambda source: source.needs_key, sources)]
+    names = format_command(",".join(sorted({*give_up, *(source.uri for source in blocked)})))
+    text = f"the newest data is in {blocked[0].label}, but its KMS key is unusable ({blocked[0].problem})"
+    remedy = (
+        "make the key usable again, and repeat this command. To continue from older data instead, and lose all"
+        f" later writes, run {REPAIR_COMMAND} --give-up {names}"
+    )
+    return Refused.from_problem(Problem("key", text, remedy))
 
 
 def find_intact_majority_error(

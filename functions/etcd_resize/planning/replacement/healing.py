@@ -27,6 +27,7 @@ from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize.planning.health.startup import find_pending_start
 from etcd_resize.planning.replacement.self_update import (
+    WAIT_FOR_KEY,
     find_self_update_problem,
     plan_wait_if_members_diverged,
 )
@@ -70,6 +71,8 @@ class HealingState:
     snapshot_age_ratio: float | None = None
     """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
     if there is no maximum."""
+    is_key_unusable: bool = False
+    """Whether the user's KMS key is known to keep snapshots from being stored."""
     failed_zones: frozenset[str] = frozenset()
     """The availability zones that EC2 is known to report as impaired or unavailable."""
     divergences: tuple[Divergence, ...] = ()
@@ -300,6 +303,8 @@ def _plan_wait_if_stack_blocked_or_snapshot_stale(
     """Return a ``Wait`` step if the stack cannot update itself, or if the newest snapshot is too old."""
     if reason := find_self_update_problem(healing.stack):
         return Wait("stack", str(reason))
+    if healing.is_key_unusable:
+        return WAIT_FOR_KEY
     if healing.snapshot_age_ratio is not None and healing.snapshot_age_ratio > 1:
         return Wait("snapshot", f"the newest snapshot is too old to replace {desired.name}")
     return None

@@ -27,6 +27,7 @@ from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
+    WAIT_FOR_KEY,
     find_self_update_problem,
     plan_wait_if_members_diverged,
     plan_wait_if_stack_busy,
@@ -67,6 +68,8 @@ class RefreshState:
     snapshot_age_ratio: float | None = None
     """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
     if there is no maximum."""
+    is_key_unusable: bool = False
+    """Whether the user's KMS key is known to keep snapshots from being stored."""
     healing: str = ""
     """A description of what healing is doing or waiting for, or empty if there is nothing to heal."""
     divergences: tuple[Divergence, ...] = ()
@@ -259,4 +262,4 @@ def _plan_wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
         return Wait("cluster", blocked.reason)
     if state.snapshot_age_ratio is not None and state.snapshot_age_ratio > 1:
         return Wait("snapshot", f"the newest snapshot is too old to replace {ALL_MEMBERS_TEXT}")
-    return None
+    return WAIT_FOR_KEY if state.is_key_unusable else None

@@ -59,6 +59,16 @@ def check_staying_members(
     )
 
 
+def may_remove_voter(stack: ManagedStack, state: State, record: StoredSettings, view: ClusterView) -> bool:
+    """Return whether the update may remove one of the stack's voters, for which it needs a snapshot."""
+    staying = {
+        desired.identity.address
+        for index, desired in enumerate(_list_current_members(stack, state)[: stack.settings.size])
+        if not _may_be_replaced(stack, record, index)
+    }
+    return bool((state.addresses - staying) & view.voter_hosts)
+
+
 def _list_current_members(stack: ManagedStack, state: State) -> list[DesiredMember]:
     """Return the members that the stack has before the update, in the order of their numbers."""
     entries = next(iter(state.reconciled_member_lists), ())

@@ -29,6 +29,8 @@ SETTING_VALUES = {
     "PrometheusSecurityGroupId": ("", "sg-0123456789abcdef0"),
     "RefreshDays": ("0", "1"),
     "SnapshotCopyBucket": ("", "offsite"),
+    "SnapshotCopyKeyArn": ("", shared.EXAMPLE_KEY),
+    "SnapshotKeyArn": ("", shared.EXAMPLE_KEY, f"{shared.EXAMPLE_KEY}-2"),
     "Tls": ("on", "off"),
     "TlsAuthorities": ("1", "1,2", "2,1", "2"),
 }

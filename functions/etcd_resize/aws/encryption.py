@@ -1,0 +1,44 @@
+"""Choose how S3 encrypts an object, and recognize the failures of a KMS key.
+
+The user's key protects etcd's data, and never the means to operate the stack. Data is written without a header, so
+that it gets the bucket's default, as the presigned uploads of the agents do. Everything else names its encryption.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from etcd_resize.aws import get_error_code, translate_aws_errors
+from etcd_resize.errors import Forbidden, Refused
+from etcd_resize.model.denials import DenialHint
+from etcd_resize.model.kms_keys import UNUSABLE_KEY_REMEDY
+
+_KMS_DENIAL_PATTERN = re.compile(r"\bkms:[A-Z]|customer master key")
+"""Matches the denials that S3 passes on from KMS. KMS also denies the decryption with a key that was deleted."""
+
+
+def build_encryption_parameters(kms_key: str = "") -> dict[str, str]:
+    """Return the parameters of a write that uses this KMS key, or else S3's own, whatever the bucket's default is."""
+    if kms_key:
+        return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": kms_key}
+    return {"ServerSideEncryption": "AES256"}
+
+
+@contextmanager
+def translate_data_errors(action: str, remedy: str = "", hints: Iterable[DenialHint] = ()) -> Iterator[None]:
+    """Translate errors as ``translate_aws_errors`` does, but give the kind "key" to those that come from KMS."""
+    try:
+        with translate_aws_errors(action, remedy, hints):
+            yield
+    except Refused as error:
+        is_denial = isinstance(error, Forbidden)
+        if not (
+            get_error_code(error).startswith("KMS.")
+            or (is_denial and _KMS_DENIAL_PATTERN.search(str(error.__cause__)))
+        ):
+            raise
+        remedy = f"{error.problem.remedy}. Or {UNUSABLE_KEY_REMEDY}" if is_denial else UNUSABLE_KEY_REMEDY
+        raise error.from_problem(replace(error.problem, kind="key", remedy=remedy)) from error.__cause__
