@@ -26,6 +26,7 @@ from etcd_resize.model.membership import (
     Member,
     build_client_url,
     build_peer_url,
+    format_hex_id,
 )
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
@@ -68,6 +69,12 @@ class FakeBackend:
         """Stop one member."""
         self.etcd.down |= {member.id for member in self.etcd.members if member.name == name}
 
+    def restart(self, name: str) -> None:
+        """Start a member that was stopped."""
+        (member_id,) = (member.id for member in self.etcd.members if member.name == name)
+        self.etcd.down.remove(member_id)
+        self.etcd.unready.add(member_id)
+
     def start_member(self, name: str, address: str, view: ClusterView) -> None:
         """Start a new member that has already been added to the cluster."""
         del view
@@ -102,6 +109,9 @@ class RealBackend:
     def kill(self, name: str) -> None:
         added = (member for member in reversed(self._new_members) if member.name == name)
         (next(added, None) or self.hand_made.get_member(name)).kill()
+
+    def restart(self, name: str) -> None:
+        self.hand_made.get_member(name).start()
 
     def start_member(self, name: str, address: str, view: ClusterView) -> None:
         initial = {member.name or name: member.peer_urls[0] for member in view.members}
@@ -248,6 +258,27 @@ def test_members_are_listed_without_a_quorum(world: Backend) -> None:
     view = gateway.observe_cluster()
     assert len(view.members) == 3
     assert not any(member.health.serving for member in view.members)
+
+
+def test_restarted_member_is_silent_until_it_has_had_a_quorum(world: Backend) -> None:
+    """Its client port does not even serve the metrics, although the member is connected to a peer."""
+    gateway = world.start_cluster(4)
+    url = build_client_url(world.addresses[1])
+    for name in ("m2", "m3", "m4"):
+        world.kill(name)
+    world.restart("m2")
+    first_url = build_client_url(world.addresses[0])
+    member_id = format_hex_id(get_member(gateway, "m2").id)
+    wait_until(
+        lambda: member_id in gateway.fetch_metrics([first_url])[first_url].connected_peers, "m2 has started"
+    )
+    assert not get_member(gateway, "m2").health.reachable
+    assert not gateway.fetch_metrics([url])
+    world.restart("m3")
+    wait_until(lambda: is_serving(gateway, "m2"), "m2 serves")
+    world.kill("m3")
+    assert get_member(gateway, "m2").health.reachable
+    assert gateway.fetch_metrics([url])
 
 
 def test_unreachable_cluster_raises_a_retryable_error(world: Backend) -> None:

@@ -293,8 +293,9 @@ def test_survivor_that_falls_silent_is_not_forgotten(world: Outage) -> None:
 
 def test_newer_member_that_appears_while_another_is_saved_is_saved_too(world: Outage) -> None:
     world.keep_only(7, 9)
-    world.kill(2)
-    world.call_after_change("snapshot etcd-1", lambda: world.restart(2))
+    hanging = world.etcd.members[1].id
+    world.etcd.down.add(hanging)
+    world.call_after_change("snapshot etcd-1", lambda: world.etcd.down.discard(hanging))
     world.assert_accepted()
     assert world.last_snapshots[-1].endswith("-etcd-2")
 

@@ -22,6 +22,7 @@ from etcd_resize.model.member_activity import MemberActivity
 from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
+    TIMEOUT_PROBLEM,
     Alarm,
     ClusterView,
     Credentials,
@@ -75,6 +76,8 @@ class FakeCluster:
     down: set[int] = field(default_factory=set)
     hidden: set[int] = field(default_factory=set)
     """The IDs of the members that are healthy but do not respond to the function."""
+    unready: set[int] = field(default_factory=set)
+    """The IDs of the members that have not had a quorum since their restart. Their client ports are silent."""
     alarms: tuple[str, ...] = ()
     history: list[str] = field(default_factory=list)
     cluster_id: int = 0
@@ -180,6 +183,15 @@ class FakeCluster:
                 self.started_at.setdefault(member.id, self.clock.now)
                 self.versions[member.id] = version
 
+    def mark_ready_members(self) -> None:
+        """Let the restarted members that have found a quorum answer from now on, even if they lose it again."""
+        if self.unready:
+            self.unready = {
+                member.id
+                for member in self.members
+                if member.id in self.unready and not self.is_serving(member)
+            }
+
     def is_serving(self, member: Member) -> bool:
         is_running = member.started and member.id not in self.down
         return is_running and (
@@ -216,6 +228,8 @@ class FakeCluster:
             )
         if member.hosts & self.split.keys():
             return replace(DOWN, problem=SPLIT_PROBLEM)
+        if member.id in self.unready - self.down:
+            return _replace_cached(DOWN, problem=TIMEOUT_PROBLEM)
         return _replace_cached(DOWN, reachable=member.started and member.id not in self.down)
 
     @property
@@ -281,11 +295,12 @@ class FakeGateway:
     def _observe_own_cluster(self) -> ClusterView:
         cluster = self.cluster
         cluster.elect_leader()
+        cluster.mark_ready_members()
         reached = [
             member
             for member in cluster.members
             if member.started
-            and member.id not in cluster.down | cluster.hidden
+            and member.id not in cluster.down | cluster.hidden | cluster.unready
             and set(member.client_urls) & set(self.endpoints)
         ]
         if not any(not member.is_learner for member in reached):
@@ -452,6 +467,7 @@ class FakeGateway:
 
     def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
         cluster = self.cluster
+        cluster.mark_ready_members()
         running = [member for member in cluster.members if member.started and member.id not in cluster.down]
         return {
             url: MemberMetrics(
@@ -465,7 +481,7 @@ class FakeGateway:
             )
             for url in urls
             for member in running
-            if url in member.client_urls and member.id not in cluster.hidden
+            if url in member.client_urls and member.id not in cluster.hidden | cluster.unready
         }
 
     def exclude_removed_members_from_probes(self, removed: Mapping[str, int]) -> Mapping[str, int]:

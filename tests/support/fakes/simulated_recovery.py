@@ -67,6 +67,8 @@ class Host:
     """Whether etcd is down until the instance restarts."""
     is_firewalled: bool = False
     """Whether a security group hides the instance from the functions. Its member still votes."""
+    is_client_port_firewalled: bool = False
+    """Whether only its etcd is hidden from the functions, and its agent is not."""
     is_disk_full: bool = False
     """Whether a full disk keeps etcd down, and makes the agent's answers unintelligible."""
     is_in_failed_zone: bool = False
@@ -93,7 +95,7 @@ class Host:
 
     @property
     def runs_etcd(self) -> bool:
-        return self.has_etcd_process and not self.machine.loads_until
+        return self.has_etcd_process and not (self.machine.loads_until or self.machine.is_frozen)
 
     @property
     def has_etcd_process(self) -> bool:
@@ -205,9 +207,10 @@ class SimulatedStack(FakeStack):
             member.id
             for member in self.etcd.members
             if (host := by_url.get(member.peer_urls[0]))
-            and (host.is_firewalled or host.machine.draining == member.id)
+            and (host.is_firewalled or host.is_client_port_firewalled or host.machine.draining == member.id)
         }
         if self.etcd.has_quorum:
+            self.etcd.mark_ready_members()
             newest = max((host.database for host in serving), key=lambda database: database.revision)
             for host in serving:
                 host.database, host.machine.revision = newest, newest.revision
@@ -233,9 +236,9 @@ class SimulatedStack(FakeStack):
         return entry
 
     def set_power(self, instance: str, *, is_powered: bool) -> None:
-        """Stop or start an instance. A start brings back an etcd that has merely crashed."""
+        """Stop or start an instance. A start brings back an etcd that has merely crashed, or was frozen."""
         host = self.hosts[instance]
-        host.is_powered, host.has_crashed = is_powered, False
+        host.is_powered, host.has_crashed, host.machine.is_frozen = is_powered, False, False
         host.restarted_at = self.clock.now
         host.staging, host.staged_values = host.staging and StagingResult(), ()
         self.instances.stopped = {name for name, other in self.hosts.items() if not other.is_powered}

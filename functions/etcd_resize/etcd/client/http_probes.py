@@ -112,7 +112,8 @@ class HttpProbes(ClusterSession):
     def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
         """Read the metrics at these client URLs in parallel, and return them by URL.
 
-        A URL whose metrics cannot be read is left out. etcd serves its metrics without a login and without a quorum.
+        A URL whose metrics cannot be read is left out. etcd serves its metrics without a login. It needs no quorum for
+        that either, provided that it has had one since its start.
         """
         url_list = list(urls)
         pages = self._pool.map(lambda url: fetch_http_page(url, "/metrics", self._credentials), url_list)
