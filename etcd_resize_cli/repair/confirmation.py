@@ -154,11 +154,7 @@ def describe_quorum_recovery(
     unusable_members = preview.unusable_members or ()
     yield from (f"  not {_describe_recovery_source(member)}" for member in unusable_members)
     if alternative is None and (best_source.member or not unusable_members):
-        yield (
-            "  There is no snapshot since the last restore or repair."
-            if best_source.member
-            else ("  No member has its data any more.")
-        )
+        yield "  There is no usable snapshot." if best_source.member else "  No member has its data any more."
     if preview.lease_summary:
         yield from describe_leases(preview.lease_summary, leases)
     unread_members = [source.member for source in (best_source, *unknown_revision) if source.member]

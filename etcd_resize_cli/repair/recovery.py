@@ -54,8 +54,8 @@ from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.revival import try_regain_quorum
 
 NO_DATA_MESSAGE = (
-    "no member has its data any more, and there is no snapshot since the last restore or repair. Choose one with"
-    " etcd-resize snapshot --list, or a copy elsewhere, and run etcd-resize restore with it."
+    "no member has its data any more, and there is no usable snapshot. If etcd-resize snapshot --list shows an older"
+    " one, or if you have a copy elsewhere, run etcd-resize restore with it."
     f" {EXPIRED_SNAPSHOT_ADVICE}. If there is none at all, run etcd-resize delete, and create the stack again"
 )
 UNFINISHED_RECOVERY_NOTE = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import time
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -226,6 +227,21 @@ def test_members_that_wait_for_each_other_with_closed_client_ports_are_not_rebui
     monkeypatch.setattr(world.etcd, "connect", lambda _, *more: FakeGateway(world.etcd, ("http://closed",)))
     with pytest.raises(CommandError, match=r"are running and have their data.*--give-up etcd-2,etcd-3$"):
         repair(world)
+
+
+@pytest.mark.parametrize("survivor", ["intact", "unknown", "terminated"])
+def test_missing_snapshot_is_not_blamed_on_a_recovery_that_never_happened(survivor: str) -> None:
+    world = SimulatedStack()
+    world.resize(3)
+    for number in (1, 2, 3) if survivor == "terminated" else (2, 3):
+        world.destroy(get_instance(world, number))
+    if survivor == "unknown":
+        get_host(world, 1).is_firewalled = True
+    terminal = Terminal()
+    with suppress(CommandError):
+        run_command(world, "repair --yes", terminal)
+    assert "no usable snapshot" in terminal.output
+    assert "last restore or repair" not in terminal.output
 
 
 def test_full_disks_are_named_before_anything_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:

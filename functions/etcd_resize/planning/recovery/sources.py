@@ -219,8 +219,8 @@ def check_unknown_data_is_given_up(
         )
     else:
         remedy += (
-            "There is no usable snapshot since the last restore or repair. To give up the data of these members,"
-            " choose an older one with etcd-resize snapshot --list, and run etcd-resize restore with it."
+            "There is no usable snapshot. To give up the data of these members, look for an older one with"
+            " etcd-resize snapshot --list, and run etcd-resize restore with it."
             f" {EXPIRED_SNAPSHOT_ADVICE}"
         )
     raise Refused(f"the newest data may still be on members that the repair cannot use ({reasons})", remedy)
