@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import time
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 from etcd_resize.gate import Gate
@@ -11,16 +12,25 @@ from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
+    AssessedMember,
     Assessment,
     Quorum,
     assess_cluster,
 )
-from etcd_resize.planning.health.startup import PendingStart, find_pending_start
+from etcd_resize.planning.health.startup import (
+    PendingStart,
+    find_pending_start,
+    find_start_beside_unseen_quorum,
+)
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
-from etcd_resize.planning.restarts import plan_revival
+from etcd_resize.planning.restarts import explain_wait_for_quorum, plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.restart.gate import open_gate
-from etcd_resize_cli.restart.starting import wait_while_starting
+from etcd_resize_cli.restart.starting import (
+    BOOT_TIMEOUT_SECONDS,
+    measure_seconds_since_boot,
+    wait_while_starting,
+)
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
@@ -28,8 +38,6 @@ ELECTION_TIMEOUT_SECONDS = 30.0
 """How long members that are already running may take to elect a leader."""
 REJOIN_TIMEOUT_SECONDS = 60.0
 """How long a member gets to rejoin after its boot, before the next one restarts, if no quorum can be seen."""
-BOOT_TIMEOUT_SECONDS = 120.0
-"""How long a restarted instance may take to respond."""
 
 
 def list_abandoned_addresses(operations: StackOperations) -> set[str]:
@@ -43,10 +51,12 @@ def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = (
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
     disturb a working cluster. Members that are still starting are awaited instead, except for those in ``given_up``.
     """
-    if not _restart_and_wait_for_quorum(operations, given_up):
+    if not _Revival(operations, given_up).restart_and_wait_for_quorum():
+        for partition in operations.fetch_health_report().select_problems("partition"):
+            operations.console.print(f"Warning: {partition}")
         return False
 
-    def find_start(_: float = 0.0) -> PendingStart | None:
+    def find_start() -> PendingStart | None:
         return find_pending_start(operations.assess_cluster(), given_up=given_up)
 
     def wait(seconds: float) -> bool:
@@ -56,110 +66,150 @@ def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = (
     return True
 
 
-def _restart_and_wait_for_quorum(operations: StackOperations, given_up: Collection[str]) -> bool:
-    """Restart the silent members unless starting ones bring the quorum back, and return whether there is one."""
-    unusable = list_abandoned_addresses(operations)
-    # A member that has read its data is silent until the others have, too, and a restart would make it begin again.
-    assessment = operations.assess_cluster()
-    is_any_stopped = any(voter.instance and voter.instance.is_stopped for voter in assessment.voters)
-    if (
-        find_pending_start(assessment, given_up=given_up)
-        and not is_any_stopped
-        and _wait_for_starting_members(operations, given_up)
-    ):
-        return True
-    # This is the first stage of a recovery, which no lock may block.
-    with open_gate(
-        operations.account, operations.stack, "repair", operations.console.print, may_overtake=True
-    ) as gate:
-        assessment, restarted = _restart_silent_members(operations, gate, unusable, given_up)
-    if assessment.quorum == Quorum.PRESENT:
-        operations.wait_until(
-            lambda: all(
-                member.healthy
-                for member in operations.fetch_health_report().members
-                if member.address in restarted
-            ),
-            ELECTION_TIMEOUT_SECONDS,
-            "waiting for the restarted members",
+class _Revival:
+    """One attempt to bring the quorum back."""
+
+    def __init__(self, operations: StackOperations, given_up: Collection[str]) -> None:
+        self._operations, self._given_up = operations, given_up
+        self._unusable = list_abandoned_addresses(operations)
+        """The addresses of the instances that must not start, and of those that EC2 could not restart."""
+        self._booted_at: dict[str, float] = {}
+        """The monotonic time at which each restarted instance has booted, or should have, by address."""
+        self._assessment = operations.assess_cluster()
+        """The latest assessment."""
+
+    def restart_and_wait_for_quorum(self) -> bool:
+        """Restart the silent members unless starting ones bring the quorum back, and return whether there is one."""
+        operations = self._operations
+        # A member that has read its data is silent until the others have, too, and a restart would make it begin again.
+        is_any_stopped = any(
+            voter.instance and voter.instance.is_stopped for voter in self._assessment.voters
         )
-        return True
-    voters = [
-        voter.instance
-        for voter in assessment.voters
-        if voter.instance and not (voter.instance.is_terminated or voter.address in unusable)
-    ]
-    quorum_size = compute_quorum_size(assessment.min_voter_count)
-    timeout = QUORUM_TIMEOUT_SECONDS if restarted else ELECTION_TIMEOUT_SECONDS
-    return len(voters) >= quorum_size and (
-        _wait_for_quorum(operations, voters, quorum_size, timeout)
-        or _wait_for_starting_members(operations, given_up, restarted)
-    )
+        if (
+            find_pending_start(self._assessment, given_up=self._given_up)
+            and not is_any_stopped
+            and self._wait_for_starts(self._find_start_of_majority)
+        ):
+            return True
+        # This is the first stage of a recovery, which no lock may block.
+        with open_gate(
+            operations.account, operations.stack, "repair", operations.console.print, may_overtake=True
+        ) as gate:
+            self._restart_silent_members(gate)
+        if self._assessment.quorum == Quorum.PRESENT:
+            operations.wait_until(
+                lambda: all(
+                    member.healthy
+                    for member in operations.fetch_health_report().members
+                    if member.address in self._booted_at
+                ),
+                ELECTION_TIMEOUT_SECONDS,
+                "waiting for the restarted members",
+            )
+            return True
+        voters = [
+            voter.instance
+            for voter in self._assessment.voters
+            if voter.instance and not (voter.instance.is_terminated or voter.address in self._unusable)
+        ]
+        quorum_size = compute_quorum_size(self._assessment.min_voter_count)
+        timeout = QUORUM_TIMEOUT_SECONDS if self._booted_at else ELECTION_TIMEOUT_SECONDS
+        return len(voters) >= quorum_size and (
+            _wait_for_quorum(operations, voters, quorum_size, timeout)
+            or self._wait_for_starts(self._find_start_before_rebuild)
+        )
 
+    def _restart_silent_members(self, gate: Gate) -> None:
+        """Restart the silent members, and assess the cluster after the last of them."""
+        operations, is_confirmed = self._operations, False
+        while ((assessment := self._assess_cluster()).quorum != Quorum.PRESENT or is_confirmed) and (
+            batch := plan_revival(assessment, self._list_excluded_addresses())
+        ):
+            if batch.warning and not is_confirmed:
+                operations.print_and_confirm([batch.warning])
+                is_confirmed = True
+                continue  # The user may have taken a long time, for example to open a firewall.
+            members = batch.members[:1] if is_confirmed else batch.members
+            if batch.warning and self._find_start_before_stop(members[0], assessment):
+                self._wait_for_starts(partial(self._find_start_before_stop, members[0]), ends_in_outage=True)
+                continue
+            disruption = Disruption(Effect.STOP, tuple(members), assessment)
+            if gate.reserve(disruption):
+                continue
+            gate.admit(disruption, is_confirmed=is_confirmed)
+            instances = [member.instance for member in members if member.instance]
+            self._unusable |= {instance.address for instance in _restart_instances(operations, instances)}
+            booted = [instance for instance in instances if instance.address not in self._unusable]
+            self._booted_at |= {instance.address: time.monotonic() for instance in booted}
+            # A member that was down during a revocation accepts the revoked client until it has the list.
+            if assessment.report.select_problems("revocation"):
+                operations.resend_revocation_list()
+            has_next = booted and plan_revival(assessment, self._list_excluded_addresses())
+            if has_next and not _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS):
+                # The start may bring the quorum back, or reveal it, and so make the next restart unnecessary.
+                self._wait_for_starts(self._find_start_of_majority)
 
-def _wait_for_starting_members(
-    operations: StackOperations, given_up: Collection[str], restarted: Collection[str] = ()
-) -> bool:
-    """Wait for as long as starting members can bring the quorum back, and return whether they have.
+    def _assess_cluster(self) -> Assessment:
+        self._assessment = self._operations.assess_cluster()
+        return self._assessment
 
-    ``restarted`` has the addresses of the instances for which the repair has already waited after their restart. One
-    whose agent is still silent has not even booted, so it gets no more time.
-    """
+    def _list_excluded_addresses(self) -> set[str]:
+        """Return the addresses of the instances that this attempt will not restart, or not again."""
+        return {*self._unusable, *self._booted_at}
 
-    def find_start(waited: float) -> PendingStart | None:
-        assessment = operations.assess_cluster()
+    def _find_start_of_majority(self, assessment: Assessment) -> PendingStart | None:
+        """Return the members that are seen to start, if they can bring the quorum back."""
+        return find_pending_start(assessment, given_up=self._given_up)
+
+    def _find_start_before_stop(self, member: AssessedMember, assessment: Assessment) -> PendingStart | None:
+        """Return the other members that may be starting, if the cluster may be working unseen meanwhile."""
+        restarts = measure_seconds_since_boot(assessment, self._booted_at)
+        return find_start_beside_unseen_quorum(assessment, restarts, {*self._given_up, member.name})
+
+    def _find_start_before_rebuild(self, assessment: Assessment) -> PendingStart | None:
+        """Return the starting members that can bring the quorum back, or reveal one that the functions cannot see.
+
+        A restarted instance whose agent is still silent has not booted, or stays hidden, so it gets no more time.
+        """
         restarts = {
-            voter.address: QUORUM_TIMEOUT_SECONDS + waited
+            voter.address: time.monotonic() - self._booted_at[voter.address]
             for voter in assessment.voters
-            if voter.address in restarted and voter.figures.has_agent_answered
+            if voter.address in self._booted_at and voter.figures.has_agent_answered
         }
-        return find_pending_start(assessment, restarts, given_up=given_up)
+        pending = find_pending_start(assessment, restarts, given_up=self._given_up)
+        return pending or find_start_beside_unseen_quorum(assessment, restarts, self._given_up)
 
-    def wait(seconds: float) -> bool:
-        return operations.wait_until(partial(_has_quorum, operations), seconds, "waiting for a quorum")
+    def _wait_for_starts(
+        self, find_start: Callable[[Assessment], PendingStart | None], *, ends_in_outage: bool = False
+    ) -> bool:
+        """Wait for as long as ``find_start`` finds starting members, and return whether the wait has ended early.
 
-    return wait_while_starting(wait, find_start, operations.console)
+        It ends early if there is a quorum, and with ``ends_in_outage`` also on evidence that the quorum is lost.
+        """
+
+        def is_outcome_known() -> bool:
+            if ends_in_outage:
+                return self._assess_cluster().quorum != Quorum.UNKNOWN
+            return _has_quorum(self._operations)
+
+        def wait(seconds: float) -> bool:
+            return self._operations.wait_until(is_outcome_known, seconds, "waiting for a quorum")
+
+        def explain(pending: PendingStart) -> Iterator[str]:
+            yield from (
+                f"Warning: {problem}" for problem in self._assessment.report.select_problems("partition")
+            )
+            yield from explain_wait_for_quorum(
+                self._assessment, pending, self._list_excluded_addresses(), self._given_up
+            )
+
+        return wait_while_starting(
+            wait, lambda: find_start(self._assess_cluster()), self._operations.console, explain
+        )
 
 
 def _has_quorum(operations: StackOperations) -> bool:
     return assess_cluster(operations.fetch_health_report()).quorum == Quorum.PRESENT
-
-
-def _restart_silent_members(
-    operations: StackOperations, gate: Gate, unusable: set[str], given_up: Collection[str]
-) -> tuple[Assessment, set[str]]:
-    """Restart silent members, and return the last assessment and the addresses of the restarted instances.
-
-    The instances at the addresses in ``unusable`` are left alone. Those that EC2 cannot restart are added to it.
-    """
-    assessment, restarted, is_confirmed = operations.assess_cluster(), set[str](), False
-    while (is_confirmed or assessment.quorum != Quorum.PRESENT) and (
-        batch := plan_revival(assessment, unusable | restarted)
-    ):
-        if batch.warning and not is_confirmed:
-            operations.print_and_confirm([batch.warning])
-            # The user may have taken a long time, for example to open a firewall.
-            assessment, is_confirmed = operations.assess_cluster(), True
-            continue
-        members = batch.members[:1] if is_confirmed else batch.members
-        disruption = Disruption(Effect.STOP, tuple(members), assessment)
-        if gate.reserve(disruption):
-            assessment = operations.assess_cluster()
-            continue
-        gate.admit(disruption, is_confirmed=is_confirmed)
-        instances = [member.instance for member in members if member.instance]
-        unusable |= {instance.address for instance in _restart_instances(operations, instances)}
-        booted = [instance for instance in instances if instance.address not in unusable]
-        restarted |= {instance.address for instance in booted}
-        # A member that was down during a revocation accepts the revoked client until it has the list.
-        if assessment.report.select_problems("revocation"):
-            operations.resend_revocation_list()
-        has_next = booted and plan_revival(assessment, unusable | restarted)
-        if has_next and not _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS):
-            # The cluster may be working unseen, so the next member must not go down beside one that is starting.
-            _wait_for_starting_members(operations, given_up)
-        assessment = operations.assess_cluster()
-    return assessment, restarted
 
 
 def _wait_for_quorum(

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -20,11 +21,23 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
     join_names,
 )
-from etcd_resize.planning.health.startup import PendingStart, find_pending_start
-from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
+from etcd_resize.planning.health.startup import (
+    START_GRACE_SECONDS,
+    PendingStart,
+    find_pending_start,
+    find_start_beside_unseen_quorum,
+)
+from etcd_resize.planning.restarts import (
+    RestartBatch,
+    RestartRefusal,
+    describe_restart_without_wait,
+    explain_wait_for_quorum,
+    plan_next_restart,
+)
 from etcd_resize_cli.cloud import denials, instance_power
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.outages import read_through_outage
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis import members
@@ -32,7 +45,11 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
-from etcd_resize_cli.restart.starting import wait_while_starting
+from etcd_resize_cli.restart.starting import (
+    BOOT_TIMEOUT_SECONDS,
+    measure_seconds_since_boot,
+    wait_while_starting,
+)
 
 HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance, unless it is still starting."""
@@ -63,10 +80,13 @@ def _restart_batches(
     console: Console,
 ) -> HealthReport:
     """Restart the members batch by batch, and return the health report from before the last batch."""
-    pending, has_restarted, awaited = [*dict.fromkeys(names)], False, list[AssessedMember]()
+    pending, booted_at, awaited = [*dict.fromkeys(names)], dict[str, float](), list[AssessedMember]()
     while pending:
         with report_if_interrupted(_describe_pending_restarts(pending)):
-            batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=has_restarted)
+            batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=bool(booted_at))
+            # The user has chosen the moment of the first restart, but not that of the following ones.
+            if booted_at and _wait_for_unseen_start(account, stack, assessment, batch, booted_at, console):
+                continue
         report, disruption = assessment.report, Disruption(Effect.STOP, tuple(batch.members), assessment)
         if gate.reserve(disruption):
             continue
@@ -88,6 +108,7 @@ def _restart_batches(
             _restart_instances(
                 account, [member.instance.id for member in batch.members if member.instance], user_data
             )
+            booted_at |= {member.address: time.monotonic() + BOOT_TIMEOUT_SECONDS for member in batch.members}
             is_healthy = _wait_until_healthy(account, stack, awaited, console)
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
@@ -100,7 +121,6 @@ def _restart_batches(
             console.print(f"{label}: not seen healthy yet. A quorum may need the next member, too.")
         else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
-        has_restarted = True
         if pending:  # An update may have begun meanwhile.
             stack = replace(stack, status=get_stack(account, stack.id).status)
     return report
@@ -143,6 +163,41 @@ def _wait_for_next_batch(
     return decision, assessment
 
 
+def _wait_for_unseen_start(
+    account: Account,
+    stack: Stack,
+    assessment: Assessment,
+    batch: RestartBatch,
+    booted_at: Mapping[str, float],
+    console: Console,
+) -> bool:
+    """Wait while another member may be starting in a cluster that may be working unseen.
+
+    Return whether there was such a member, in which case the assessment and the batch are outdated.
+    """
+    voters = [member for member in batch.members if member.may_vote]
+
+    def find_start(current: Assessment) -> PendingStart | None:
+        restarts = measure_seconds_since_boot(current, booted_at)
+        return find_start_beside_unseen_quorum(current, restarts, [voter.name for voter in voters])
+
+    if not (voters and find_start(assessment)):
+        return False
+    assess = partial(_assess_cluster, account, stack)
+    wait_while_starting(
+        partial(poll_until, lambda: assess().quorum != Quorum.UNKNOWN),
+        lambda: find_start(assess()),
+        console,
+        lambda _: [describe_restart_without_wait(assessment, voters[0])],
+    )
+    return True
+
+
+def _assess_cluster(account: Account, stack: Stack) -> Assessment:
+    report = fetch_health_report(account, stack)
+    return assess_cluster(report, members.list_instances(account, stack, managed=report.managed))
+
+
 def _announce_restarts(
     account: Account, stack: Stack, restarting: Collection[AssessedMember], console: Console
 ) -> None:
@@ -174,12 +229,25 @@ def _wait_until_healthy(
         healthy = {member.address for member in fetch_health_report(account, stack).members if member.healthy}
         return all(member.address in healthy for member in awaited)
 
-    def find_start(waited: float) -> PendingStart | None:
-        restarts = {member.address: HEALTH_TIMEOUT_SECONDS + waited for member in awaited}
-        return find_pending_start(assess_cluster(fetch_health_report(account, stack)), restarts)
+    def find_start() -> PendingStart | None:
+        assessment = assess_cluster(fetch_health_report(account, stack))
+        # An agent that is still silent shows that the instance has not booted. Early releases report no agents.
+        silent = {
+            member.address
+            for member in assessment.members
+            if assessment.report.evidence and not member.figures.has_agent_answered
+        }
+        addresses = {member.address for member in awaited} - silent
+        return find_pending_start(assessment, dict.fromkeys(addresses, time.monotonic() - started_at))
 
-    wait = partial(poll_until, are_members_healthy)
-    return wait(HEALTH_TIMEOUT_SECONDS) or wait_while_starting(wait, find_start, console)
+    def explain(pending: PendingStart) -> Iterable[str]:
+        assessment = read_through_outage(partial(_assess_cluster, account, stack))
+        return () if assessment.quorum == Quorum.PRESENT else explain_wait_for_quorum(assessment, pending)
+
+    wait, started_at = partial(poll_until, are_members_healthy), time.monotonic()
+    return wait(HEALTH_TIMEOUT_SECONDS - START_GRACE_SECONDS) or wait_while_starting(
+        wait, find_start, console, explain, was_starting=True
+    )
 
 
 def _may_lack_revocation_list(

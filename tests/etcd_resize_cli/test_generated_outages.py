@@ -10,8 +10,9 @@ properties must hold:
 - No advice discards acknowledged writes without saying so.
 
 The cases of three members are enumerated: every pair of faults against every command, every command between the check
-and the step of another, and every failed status of the stack beside stopped and terminated members. Other sizes, and
-failed updates, are drawn. CI runs the first shard of each kind.
+and the step of another, every fault of a hidden cluster whose members start slowly, and every failed status of the
+stack beside stopped and terminated members. Other sizes, and failed updates, are drawn. CI runs the first shard of each
+kind.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import pytest
 
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.disruptions import Disruption, Effect
+from etcd_resize.planning.health import startup
 from etcd_resize.planning.safety import Verdict
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal
@@ -52,6 +54,11 @@ COMMANDS = (
     *("defragment small", "defragment large", "client revoke orders --disconnect"),
 )
 OUTAGES = [*product((*combinations(FAULTS, 1), *combinations(FAULTS, 2)), COMMANDS)]
+BLIND_OUTAGES = [
+    ((("slow starts",), ("all hidden",), *faults), command)
+    for faults in ((), *combinations((*FAULTS, *product(["rebooted"], NUMBERS)), 1))
+    for command in ("repair --yes", "restart etcd-1 etcd-2 etcd-3")
+]
 # CloudFormation itself refuses a second update.
 RACES = [pair for pair in product(COMMANDS, COMMANDS) if not {*pair} <= {*UPDATES}]
 MEMBER_STATES = [*combinations_with_replacement(("healthy", "stopped", "terminated"), len(NUMBERS))]
@@ -102,6 +109,12 @@ def check_race(first: str, second: str) -> None:
 @pytest.mark.parametrize("shard", list_shards(40))
 def test_every_pair_of_faults_against_every_command(shard: int) -> None:
     for faults, command in select_shard(OUTAGES, shard, 40):
+        check_outage(faults, command)
+
+
+@pytest.mark.parametrize("shard", list_shards(10))
+def test_every_fault_of_a_hidden_cluster_with_slow_starts_against_each_series_of_restarts(shard: int) -> None:
+    for faults, command in select_shard(BLIND_OUTAGES, shard, 10):
         check_outage(faults, command)
 
 
@@ -234,23 +247,31 @@ def skip_rule_before_pauses(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Disruption, "judge", lambda step: Verdict() if step.effect == Effect.STOP else judge(step))
 
 
+def skip_wait_for_unseen_starts(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(startup, "may_work_unseen_without", lambda *_: False)
+
+
 @pytest.mark.parametrize(
     ("remove_fix", "case"),
     [
         (skip_links_before_removals, ((("hidden", 1), ("cut", 2, 3)), "replace etcd-1")),
         (skip_lock, ("restart etcd-2", "resize 2")),
         (skip_rule_before_pauses, ((("cut", 2, 3), ("unfinished change",)), "defragment large")),
+        (skip_wait_for_unseen_starts, ((("slow starts",), ("all hidden",)), "repair --yes")),
+        (skip_wait_for_unseen_starts, ((("slow starts",), ("all hidden",)), "restart etcd-1 etcd-2 etcd-3")),
     ],
     ids=[
         "replacement of a hidden leader",
         "restart during a shrink",
         "defragmentation in an unfinished change",
+        "repair beside a hidden start",
+        "restart beside a hidden start",
     ],
 )
 def test_enumeration_finds_a_past_bypass_when_its_fix_is_removed(
     remove_fix: Callable[[pytest.MonkeyPatch], None], case: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert case in [*OUTAGES, *RACES]
+    assert case in [*OUTAGES, *BLIND_OUTAGES, *RACES]
     check = check_race if case in RACES else check_outage
     check(*case)
     remove_fix(monkeypatch)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import re
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
 
@@ -16,6 +18,7 @@ from etcd_resize.resources.last_snapshot import POLL_INTERVAL_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.terminal import Terminal
 from tests.support.fakes.durations import GIB, PROFILES, Durations
 from tests.support.fakes.recovery_stacks import request_recovery
 from tests.support.fakes.recovery_steps import (
@@ -26,12 +29,14 @@ from tests.support.fakes.recovery_steps import (
     observe_cluster,
     repair,
     run_command,
+    run_until_waiting,
 )
 from tests.support.fakes.simulated_recovery import SimulatedStack
 
 SLOW = replace(PROFILES["2GiB-tight"].select_steps(), start=400, quota_bytes=4 * GIB)
 """The allowance for its 1.9 GiB is 455 seconds."""
 HANGING = replace(SLOW, start=math.inf)
+LARGE_AND_HANGING = replace(HANGING, database_bytes=6 * GIB, quota_bytes=8 * GIB)
 SMALL_AND_HANGING = replace(PROFILES["tiny"], start=math.inf)
 
 
@@ -211,9 +216,57 @@ def test_member_that_the_stack_has_just_restarted_is_awaited_although_its_agent_
 def test_restart_counts_the_time_of_slow_polls_and_is_not_advised_again() -> None:
     """Each health check waits for the silent member, so it takes longer than the pause between two of them."""
     world = create_stack_with_starts(replace(SLOW, database_bytes=6 * GIB, quota_bytes=8 * GIB, start=100))
-    get_host(world, 2).is_firewalled = True
+    get_host(world, 2).is_client_port_firewalled = True
     started_at = world.clock.now
     with pytest.raises(CommandError, match="not healthy yet"):
         run_command(world, "restart etcd-2")
     assert 1440 < world.clock.now - started_at < 2400
     assert "restart" not in choose_next_command(judge(world).findings)
+
+
+def test_restart_does_not_call_an_instance_that_never_boots_starting() -> None:
+    world = create_stack_with_starts(LARGE_AND_HANGING, 2)
+    get_host(world, 2).machine.is_silent = True
+    started_at, terminal = world.clock.now, Terminal()
+    with pytest.raises(CommandError, match="not healthy yet"):
+        run_command(world, "restart etcd-2", terminal)
+    assert "starting:" not in terminal.output
+    assert world.clock.now - started_at < 700
+
+
+@pytest.mark.parametrize("command", ["status", "repair --yes", "restart etcd-2"])
+def test_first_message_of_an_outage_announces_further_waits_and_a_way_out_that_works(command: str) -> None:
+    world = create_stack_with_starts(LARGE_AND_HANGING, 2)
+    world.destroy(get_instance(world, 3))
+    message = run_until_waiting(world, command)
+    assert ("Restarting" in message) == command.startswith("restart")
+    assert "may then restart the silent members, and wait up to 24 min again" in message
+    (way_out,) = re.findall(r"loses the writes .* run etcd-resize (repair --give-up \S+)", message)
+    world.set_durations(replace(LARGE_AND_HANGING, start=5))  # Only the start that has begun hangs.
+    terminal = run_command(world, way_out)
+    assert "starting:" not in terminal.output
+    assert (terminal.exit_status, count_writes(world)) == (0, 2), terminal.output
+
+
+@pytest.mark.parametrize("is_any_starting", [True, False])
+def test_repair_names_a_partition_that_status_knows(*, is_any_starting: bool) -> None:
+    world = create_slow_stack(3, HANGING)
+    world.etcd.broken_links |= {*permutations([member.id for member in world.etcd.members], 2)}
+    if is_any_starting:
+        world.set_power(get_instance(world, 3), is_powered=True)
+    else:
+        world.destroy(get_instance(world, 3))
+    for command in ("status", "repair --yes"):
+        assert "etcd-1 and etcd-2 cannot reach each other" in run_until_waiting(world, command)
+
+
+def test_wait_names_a_partition_as_another_explanation_if_a_restart_hides_it() -> None:
+    world = create_slow_stack(3, replace(SLOW, start=5))
+    world.etcd.broken_links |= {*permutations([member.id for member in world.etcd.members], 2)}
+    world.destroy(get_instance(world, 3))
+    world.set_power(get_instance(world, 2), is_powered=True)
+    world.clock.sleep(60)
+    for command in ("status", "repair --yes"):
+        assert "cannot reach each other at port 2380 look the same" in run_until_waiting(world, command)
+    with pytest.raises(CommandError, match="check that they can reach each other"):
+        repair(world)

@@ -29,7 +29,7 @@ from tests.support.account.terminal import CommandFailedError, Terminal
 from tests.support.fakes import events
 from tests.support.fakes.certificates import invoke_action
 from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.durations import Durations, draw_durations
+from tests.support.fakes.durations import GIB, Durations, draw_durations
 from tests.support.fakes.etcd import FakeGateway
 from tests.support.fakes.simulated_recovery import SimulatedStack
 
@@ -45,7 +45,10 @@ DATA_LOSS_PATTERN = re.compile(r"[Ww]rites [^.\n]* lost|has all writes up to|inc
 WARNINGS = ("Clients cannot write meanwhile", "may still serve clients, and will be stopped")
 """What a command must have printed before it may interrupt a working cluster."""
 BLIND_RESTART_WARNINGS = ("without a check that the others keep the quorum", "so the quorum is unknown")
-"""These excuse the restart of a single member, if a fault that the functions cannot see has used up the spare vote."""
+"""These excuse the restart of a single member, if a fault that the functions cannot see has used up the spare vote.
+A member that is still starting is no such fault, unless the user has named the very member that is stopped first."""
+SLOW_STARTS = Durations(start=420, database_bytes=int(1.5 * GIB))
+"""A start outlasts the fixed waits of the commands, but not the allowance for the default quota."""
 
 
 @dataclass
@@ -55,6 +58,8 @@ class WatchedStack(SimulatedStack):
     terminal: Terminal | None = None
     """The terminal of the command that is running, or None while the test itself breaks the cluster."""
     stopped_by_command: set[str] = field(default_factory=set)
+    may_stop_beside_start: bool = False
+    """Whether the next stop is the first of ``restart``, which is how a user goes on without waiting for a start."""
     unannounced_outages: list[str] = field(default_factory=list)
     paused: set[int] = field(default_factory=set)
     """The IDs of the members that are being drained, defragmented, or restarted by their agents."""
@@ -74,7 +79,11 @@ class WatchedStack(SimulatedStack):
         had_quorum = self.etcd.has_quorum
         yield
         if self.terminal and had_quorum and not (self.etcd.has_quorum or is_excused):
-            excuses = WARNINGS + (BLIND_RESTART_WARNINGS if len(self.stopped_by_command) == 1 else ())
+            is_any_starting = any(host.machine.loads_until for host in self.hosts.values())
+            is_blind = len(self.stopped_by_command) == 1 and (
+                self.may_stop_beside_start or not is_any_starting
+            )
+            excuses = WARNINGS + (BLIND_RESTART_WARNINGS if is_blind else ())
             if not any(text in self.terminal.output for text in excuses):
                 self.unannounced_outages.append(action)
         if is_disruptive:
@@ -96,6 +105,7 @@ class WatchedStack(SimulatedStack):
         (self.stopped_by_command.discard if is_powered else self.stopped_by_command.add)(instance)
         with self.watch_quorum(f"stop {instance}", is_disruptive=not is_powered):
             super().set_power(instance, is_powered=is_powered)
+        self.may_stop_beside_start = False
 
     def send_command(self, identity: Identity, text: str) -> None:
         # A drained etcd restarts, unless it is removed first. So does one that gets a voucher for its authorities.
@@ -217,6 +227,8 @@ class Scenario:
             self.transcript.append(f"{fault}: {host.name} of {len(world.member_entries)}{peer}")
             self.break_instance(fault, get_entry_instance(world.member_entries[number - 1]))
             self.break_etcd(fault, host, f"etcd-{peer_number}")
+        if fault == "slow starts":
+            self.slow_down(SLOW_STARTS)
         if fault == "unfinished change":
             state, version = world.bucket.read_state(events.STATE_PREFIX)
             world.bucket.write_state(events.STATE_PREFIX, replace(state, settled=False), version)
@@ -292,6 +304,7 @@ class Scenario:
         world = self.world
         world.terminal = terminal = Terminal(lambda _: "etcd" if confirms else "no")
         world.stopped_by_command.clear()
+        world.may_stop_beside_start = "restart" in command.split()
         self.transcript.append(f"$ {command}")
         try:
             match command.split():
@@ -410,15 +423,6 @@ class Scenario:
                 and (step := re.search("etcd-resize delete --without-snapshot$", str(error), re.MULTILINE))
             ):
                 return self.run_advised_command(step[0])
-            # A restart can reveal a partition. The recovery cannot tell that from a slow start, but status can.
-            if (
-                self.world.etcd.broken_links
-                and "Restarting" in self.transcript[-1]
-                and (step := re.search(r"etcd-resize status --wait \d+$", str(error)))
-            ):
-                self.run_advised_command(step[0])
-                assert "cannot reach each other" in self.transcript[-1]
-                return True
             # The function protects silent members even after a failed creation. The next delete says how to save them.
             if (status, self.stack.status) == ("ROLLBACK_FAILED", "DELETE_FAILED"):
                 return True

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -68,6 +68,24 @@ def run_command(world: SimulatedStack, arguments: str, terminal: Terminal | None
     if terminal.error:
         raise CommandError(terminal.error)
     return terminal
+
+
+def run_until_waiting(world: SimulatedStack, arguments: str) -> str:
+    """Run a subcommand, press Ctrl-C as soon as it waits for a starting member, and return its output."""
+    world.synchronize()
+    account, terminal = DamagedCluster(world).account, Terminal()
+
+    def interrupt_wait() -> None:
+        if "Waiting for up to" in terminal.output:
+            raise KeyboardInterrupt
+
+    world.clock.ticks.append(interrupt_wait)
+    try:
+        with suppress(KeyboardInterrupt):
+            account.run(f"etcd-resize {arguments}", terminal)
+    finally:
+        world.clock.ticks.remove(interrupt_wait)
+    return terminal.output
 
 
 def repair(world: SimulatedStack, give_up: Collection[str] = ()) -> str:
