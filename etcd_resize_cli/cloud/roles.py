@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, paginate, parse_tags
 from etcd_resize.errors import Problem
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.role_prefixes import (
@@ -22,6 +23,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 
 ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
 """The names of the default role and of its stack."""
+ROLE_TEMPLATE_NAME, PREFIX_ROLE_TEMPLATE_NAME = "role.yaml", "prefix-role.yaml"
 BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"
@@ -187,6 +189,15 @@ def describe_role(account: Account, prefix: str = "") -> Mapping[str, Any] | Non
             return None
         raise
     return description
+
+
+def get_bundled_role_revision() -> int:
+    """Return the revision of the role.yaml that is bundled with this release."""
+    return int(
+        parse_tags(release_files.load_template(ROLE_TEMPLATE_NAME)["Resources"]["Role"]["Properties"])[
+            f"{ROLE_TAG_PREFIX}revision"
+        ]
+    )
 
 
 def get_declared_role_revision(template: Mapping[str, Any]) -> int:

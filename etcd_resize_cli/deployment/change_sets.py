@@ -48,8 +48,8 @@ from etcd_resize_cli.deployment import (
 )
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
 from etcd_resize_cli.deployment.failure_report import (
+    explain_failures,
     explain_last_failure,
-    format_failures,
 )
 from etcd_resize_cli.deployment.release_change import find_release_change
 from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
@@ -330,7 +330,7 @@ class StackChanger:
                 self._set_termination_protection(stack)
                 self._print_samconfig_note(stack, drift, template)
                 return stack
-            raise UpdateError(format_failures(failures) or reason) from error
+            raise UpdateError(explain_failures(self.account, failures) or reason) from error
         for text in filter(None, (plan, *drift.describe_for_terraform(request))):
             self.echo(text)
         if self.dry_run:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import takewhile
 
 from etcd_resize.aws import paginate
@@ -22,12 +23,13 @@ from etcd_resize_cli.cloud.stack_failures import (
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE
+from etcd_resize_cli.diagnosis.missing_grants import MissingGrants, find_missing_grants
 
 
 def explain_last_failure(account: Account, stack: str, status: str = "") -> str:
     """Return a text that explains the most recent failure of a stack operation, and what to do in this ``status``."""
     failures = find_last_failures(account.client("cloudformation"), stack)
-    explanation = format_failures(failures, status) or f"nothing has failed in the stack {stack}"
+    explanation = explain_failures(account, failures, status) or f"nothing has failed in the stack {stack}"
     return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
 
 
@@ -94,7 +96,14 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
     return ""
 
 
-def format_failures(failures: list[StackFailure], status: str = "") -> str:
+def explain_failures(account: Account, failures: list[StackFailure], status: str = "") -> str:
+    """Format the failures with their remedies. After a denial, these depend on the revision of the service role."""
+    return format_failures(failures, status, find_missing_grants(account, failures))
+
+
+def format_failures(
+    failures: list[StackFailure], status: str = "", missing: MissingGrants | None = None
+) -> str:
     """Format each failure with its time, stack and resource, and add a remedy that works in the stack's ``status``."""
     is_partly_deleted = StackStatus(status).way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
@@ -104,6 +113,11 @@ def format_failures(failures: list[StackFailure], status: str = "") -> str:
             f"{failure.at.astimezone():%Y-%m-%d %H:%M:%S}  {failure.stack} {failure.resource}".rstrip(),
             failure.message,
         ]
-        if hint := look_up_remedy(failure.message, table).remedy:
+        entries = table
+        if missing and failure in missing.denied_calls:
+            entries = [
+                replace(advice, remedy=missing.remedy) for advice in table if advice.suspects_outdated_role
+            ]
+        if hint := look_up_remedy(failure.message, entries).remedy:
             lines.append(f"What to do: {hint}")
     return "\n".join(lines)

@@ -19,14 +19,16 @@ from etcd_resize_cli.cloud import denials, outages
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.roles import (
+    PREFIX_ROLE_TEMPLATE_NAME,
     ROLE_COMMAND,
     ROLE_NAME,
-    ROLE_TAG_PREFIX,
+    ROLE_TEMPLATE_NAME,
     ServiceRole,
     describe_role,
     find_service_role,
     format_role_name,
     format_role_stack_name,
+    get_bundled_role_revision,
     list_role_prefixes,
 )
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
@@ -39,18 +41,8 @@ from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
 
-ROLE_TEMPLATE_NAME, PREFIX_ROLE_TEMPLATE_NAME = "role.yaml", "prefix-role.yaml"
 TEMPLATE_PREFIX_PARAMETER = "Prefix"
 NO_UPDATES_MESSAGE = "No updates are to be performed"
-
-
-def get_bundled_role_revision() -> int:
-    """Return the revision of the role.yaml that is bundled with this release."""
-    return int(
-        parse_tags(release_files.load_template(ROLE_TEMPLATE_NAME)["Resources"]["Role"]["Properties"])[
-            f"{ROLE_TAG_PREFIX}revision"
-        ]
-    )
 
 
 def _get_template_name(prefix: str) -> str:

@@ -13,29 +13,36 @@ from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE, Advice
 _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
 
 
-def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Problem:
-    """Look up an AWS error message in the table of advice, and return a ``Problem`` with the message and its remedy.
-
-    If several patterns match, the longest one wins. The remedy is plain text for the terminal. It is empty if no
-    pattern matches.
-    """
+def look_up_advice(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Advice | None:
+    """Return the entry of the table whose pattern matches an AWS error message. The longest pattern wins."""
     line = " ".join(message.split())
-    # An event has only text, so the page is the only sign that a function has already given its remedy.
-    has_remedy = MISSING_PERMISSION_PAGE in line
     matches = [
         (pattern, advice)
         for advice in table
         for pattern in advice.patterns
-        if _contains_pattern(line, pattern) and not (advice.is_fallback and has_remedy)
+        if _contains_pattern(line, pattern) and not (advice.is_fallback and _has_remedy(line))
     ]
-    if not matches:
+    return max(matches, key=lambda match: (not match[1].is_fallback, len(match[0])))[1] if matches else None
+
+
+def _has_remedy(message: str) -> bool:
+    """Return whether a function has already given its remedy. An event has only text, so the page is the only sign."""
+    return MISSING_PERMISSION_PAGE in message
+
+
+def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Problem:
+    """Look up an AWS error message in the table of advice, and return a ``Problem`` with the message and its remedy.
+
+    The remedy is plain text for the terminal. It is empty if no pattern matches.
+    """
+    if (advice := look_up_advice(message, table)) is None:
         return Problem("stack", message)
-    _, advice = max(matches, key=lambda match: (not match[1].is_fallback, len(match[0])))
     plain_remedy = (
         _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, advice.remedy).replace("**", "").replace("`", "")
     )
-    if advice.is_denial and not has_remedy:
-        plain_remedy += "".join(f" {hint.advice}." for hint in select_hints(line, (WITHOUT_DNS, WITHOUT_TLS)))
+    if advice.is_denial and not _has_remedy(message):
+        hints = select_hints(" ".join(message.split()), (WITHOUT_DNS, WITHOUT_TLS))
+        plain_remedy += "".join(f" {hint.advice}." for hint in hints)
     return Problem("denied" if advice.is_denial else "stack", message, plain_remedy, advice.command)
 
 

@@ -22,6 +22,8 @@ class Advice:
     """Whether the remedy repairs the stack, which is impossible after a failed deletion."""
     is_denial: bool = False
     """Whether AWS has denied a call, which a parameter may avoid."""
+    suspects_outdated_role: bool = False
+    """Whether the remedy is to update the service role. missing_grants.py replaces it if the role is up to date."""
     is_fallback: bool = False
     """Whether the remedy applies only if no other advice matches."""
     applies_at_runtime: bool = False
@@ -115,6 +117,7 @@ AWS_ERROR_ADVICE = (
         f" to date, {_GRANT_LINK}, and please report the message.",
         command="etcd-resize role",
         is_denial=True,
+        suspects_outdated_role=True,
     ),
     Advice(
         ("role/etcd-resize-…/AWSCloudFormation",),
@@ -123,6 +126,7 @@ AWS_ERROR_ADVICE = (
         " `PermissionsBoundary` have the values that `etcd-resize samconfig` prints. If they do, run"
         f" `etcd-resize role`, and repeat the change. If that fails, too, {_GRANT_LINK}.",
         is_denial=True,
+        suspects_outdated_role=True,
     ),
     Advice(
         ("security token included in the request is expired",),

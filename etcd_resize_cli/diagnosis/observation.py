@@ -32,7 +32,7 @@ from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis import members, outdated_role
+from etcd_resize_cli.diagnosis import members, missing_grants, outdated_role
 from etcd_resize_cli.diagnosis.advice import look_up_remedy, look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.checks import jobs, ownership
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
@@ -77,12 +77,19 @@ def observe_stack(
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(fetch_failures)
         situation, last_failures = observe(failures_future.result), failures_future.result()
-    causes = [look_up_remedy(failure.message) for failure in last_failures]
+    causes = {failure: look_up_remedy(failure.message) for failure in last_failures}
+    missing = missing_grants.find_missing_grants(account, last_failures)
+    commands = (
+        cause.command
+        for failure, cause in causes.items()
+        if not (missing and failure in missing.denied_calls)
+    )
     is_partly_deleted = stack.status == StackStatus.DELETE_FAILED
     situation = replace(
         situation,
-        prerequisite_command=next((cause.command for cause in causes if cause.command), ""),
-        was_denied=any(cause.kind == "denied" for cause in causes),
+        prerequisite_command=next(filter(None, commands), ""),
+        missing_grant=missing and missing_grants.build_grant_finding(account, stack, missing),
+        was_denied=any(cause.kind == "denied" for cause in causes.values()),
         is_cluster_deleted=is_partly_deleted and bool(list_leftovers_of_deleted_cluster(account, stack)),
     )
     return situation, last_failures

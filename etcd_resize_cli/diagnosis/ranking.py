@@ -109,6 +109,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from _run_member_check(members.check_slow_leader, situation)
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
+    yield from filter(None, [situation.missing_grant])
     yield from _run_member_check(members.check_incomplete_rollback, situation)
     yield from members.check_join_obstacles(situation)
     replacements = _run_member_check(members.check_members_to_replace, situation)
@@ -198,6 +199,7 @@ def _check_actions(finding: Finding, situation: Situation) -> Finding:
     if obstacle := finding.obstacle or next(filter(None, obstacles), ""):
         return replace(finding, actions=(), obstacle=obstacle)
     if finding.kind == "stack" and finding.actions:
-        actions = (*parse_actions(situation.prerequisite_command), *finding.actions)
+        grant = situation.missing_grant.actions if situation.missing_grant else ()
+        actions = (*parse_actions(situation.prerequisite_command), *grant, *finding.actions)
         return replace(finding, actions=tuple(dict.fromkeys(actions)))
     return finding

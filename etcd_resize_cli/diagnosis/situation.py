@@ -24,6 +24,7 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.health.slowness import Slowness, assess_slowness
 from etcd_resize.planning.health.startup import PendingStart, find_pending_start
 from etcd_resize_cli.cloud.security_rules import Rule
+from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.stack_parameters import StackParameters
 
 TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
@@ -48,6 +49,8 @@ class Situation:
     """The reason why there is no health report, if it is missing."""
     prerequisite_command: str = ""
     """The command that fixes the cause of the stack's last failure. Any other change would fail until it has run."""
+    missing_grant: Finding | None = None
+    """The finding that the stack's last operation needed an action which the newest service role lacks."""
     resource_problems: Sequence[Problem] = ()
     """The problems caused by stack resources that were deleted outside CloudFormation."""
     dns_changes: RecordChanges = field(default_factory=RecordChanges)

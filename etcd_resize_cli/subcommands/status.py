@@ -111,7 +111,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(*filter(None, (change, step)), sep="\n")
     if stack.status.has_failed:
-        reasons = failure_report.format_failures(failures, stack.status).removesuffix(
+        reasons = failure_report.explain_failures(account, failures, stack.status).removesuffix(
             f": {CHECK_STATUS_REMEDY}"
         )
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")

@@ -26,7 +26,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     failures = find_last_failures(client, name)
     if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
         print("A later change has succeeded, so this failure is resolved:")
-    report = failure_report.format_failures(failures, stack.status) or "Nothing has failed."
+    report = failure_report.explain_failures(account, failures, stack.status) or "Nothing has failed."
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
     # The reasons of earlier releases advise commands that need the functions.

@@ -17,6 +17,9 @@ The file `denied` can only be in `control/<stack>/`. Each line has a caller, an 
 of policy, as in `Provider kms:Decrypt service control policy`. The caller is the logical ID of a function's role
 without `Role`, or `CloudFormation` for the service role.
 
+The same holds for the file `demanded`. Each line has a type of resource, and an action that the service role must then
+be allowed in order to create or update one, as in `AWS::EC2::Instance ec2:DescribeInstanceStatus`.
+
 The following files apply to the whole account:
 
     zones               The number of availability zones. The default is 3.

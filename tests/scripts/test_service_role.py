@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.deployment.role_stacks import get_bundled_role_revision
+from etcd_resize_cli.cloud.roles import get_bundled_role_revision
 from etcd_resize_cli.diagnosis.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files

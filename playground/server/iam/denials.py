@@ -41,6 +41,14 @@ def read_injected_denials(stack: str, caller: str) -> dict[str, str]:
     }
 
 
+def read_demanded_actions(stack: str, resource_type: str) -> list[str]:
+    """Return the further actions that the stack's control file ``demanded`` makes a resource's handlers need."""
+    lines = [
+        line for folder in _control_dirs for line in read_if_exists(folder / stack / "demanded").splitlines()
+    ]
+    return [action for demanding_type, action in map(str.split, lines) if demanding_type == resource_type]
+
+
 def read_injected_denials_of_role(role_name: str) -> dict[str, str]:
     """Return the injected denials of the function that has this role. Other roles have none."""
     match = FUNCTION_ROLE_PATTERN.fullmatch(role_name)

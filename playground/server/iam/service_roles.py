@@ -126,7 +126,7 @@ def find_resource_permission_error(
         context["iam:permissionsboundary"] = names["PermissionsBoundary"]
     for action, resource, action_context in (
         *_list_permissions_to_validate_parameters(stack, operation),
-        *_list_permissions_for_resource_operation(resource_type, operation, names, root_stack[ROLE_ARN_KEY]),
+        *_list_permissions_for_resource_operation(resource_type, operation, names, root_stack),
     ):
         call = evaluator.EvalContext(
             principal_arn,
@@ -202,7 +202,7 @@ def _list_permissions_to_validate_parameters(
 
 
 def _list_permissions_for_resource_operation(
-    resource_type: str, operation: str, names: Mapping[str, str], role_arn: str
+    resource_type: str, operation: str, names: Mapping[str, str], root_stack: Record
 ) -> Iterator[tuple[str, str, Record]]:
     """Yield the IAM actions that a resource operation needs, each with its resource and its condition keys."""
     permissions = REQUIRED_PERMISSIONS.get(resource_type, {})
@@ -223,12 +223,14 @@ def _list_permissions_for_resource_operation(
         yield action, resource, {}
     if operation == "delete":
         return
+    demanded = denials.read_demanded_actions(root_stack["StackName"], resource_type)
+    yield from ((action, resource, {}) for action in demanded)
     if "upload" in names:
         yield READ_UPLOAD_ACTION, f"arn:aws:s3:::{names['upload']}", {}
     if resource_type == FUNCTION_TYPE:
         yield "iam:PassRole", names["Role"], {"iam:passedtoservice": "lambda.amazonaws.com"}
     if resource_type == NESTED_STACK_TYPE:
-        yield "iam:PassRole", role_arn, {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
+        yield "iam:PassRole", root_stack[ROLE_ARN_KEY], {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
 
 
 def _wrap_to_validate_and_store_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:

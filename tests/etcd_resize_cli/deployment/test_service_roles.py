@@ -92,7 +92,7 @@ def test_warning_without_a_role_says_when_the_credentials_expire() -> None:
 
 
 def test_revision_matches_the_role_template() -> None:
-    assert f"'{role_stacks.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
+    assert f"'{roles.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
 
 
 DENIED_LOOKUP = build_error("AccessDenied", "not authorized: iam:GetRole", 403)
@@ -183,7 +183,7 @@ def test_role_is_recreated_if_only_its_stack_is_left(account: FakeAccount) -> No
 
     def create_role_if_declared(operation: str, request: Document) -> None:
         if operation == "update_stack" and "Role" in _parse_template_body(request)["Resources"]:
-            _add_role(account, role_stacks.get_bundled_role_revision())
+            _add_role(account, roles.get_bundled_role_revision())
 
     account.cloudformation.add_stack(roles.ROLE_STACK_NAME, parameters={"ManagedPolicyArns": "arn"})
     account.before_call = create_role_if_declared

@@ -34,7 +34,7 @@ ORDERS = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions-orders", "
 
 def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> FakeAccount:
     """Return an account with the default role, a role for ``orders``, and a foreign role with a similar name."""
-    common = {"revision": str(role_stacks.get_bundled_role_revision()), "stack": "arn"}
+    common = {"revision": str(roles.get_bundled_role_revision()), "stack": "arn"}
     tags_by_role = {
         "etcd-resize": {**common, "boundary": DEFAULT["PermissionsBoundary"]},
         "etcd-resize-orders": {

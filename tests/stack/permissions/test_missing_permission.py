@@ -12,7 +12,9 @@ from textwrap import dedent, indent
 
 import pytest
 
+from etcd_resize_cli.cloud.roles import format_role_name
 from etcd_resize_cli.release_files import load_template
+from playground.client.advice import NEXT_COMMAND_PATTERN
 from playground.client.local import Playground
 from playground.host.tools import ROOT, find_aws_cli
 from playground.load.world import World
@@ -28,6 +30,11 @@ pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 SERVICE_ROLE_ACTION, FUNCTION_ACTION = "logs:PutRetentionPolicy", "ec2:DescribeVpcEndpoints"
 """The actions of the page's examples."""
+COVERED_READS = (
+    "AWS::EC2::Instance ec2:DescribeInstanceStatus",
+    "AWS::S3::Bucket s3:GetBucketDefaultStorageClass",
+)
+UNCOVERED_ACTIONS = ("AWS::EC2::SecurityGroup ec2:DescribePrefixLists", "AWS::S3::Bucket s3:PutBucketLogging")
 
 
 @pytest.fixture
@@ -96,6 +103,36 @@ def test_page_grants_one_action_to_the_service_role_and_one_to_a_function(
     run(*deploy)
     assert world.status == "CREATE_COMPLETE"
     world.wait_for_healthy_voters(1)
+
+
+@pytest.mark.parametrize("prefix", ["", "orders"], ids=["default", "prefix"])
+def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
+    world: World, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, prefix: str
+) -> None:
+    world, iam = World(world.playground, prefix or "etcd"), world.playground.client("iam")
+    statement = {"Effect": "Allow", "Action": "sns:ListTopics", "Resource": "*"}
+    document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    policy = iam.create_policy(PolicyName="company", PolicyDocument=document)["Policy"]["Arn"]
+    install_shared_build(world.playground, tmp_path_factory)
+    desk = DocShell(world, tmp_path / "desk")
+    desk.run_verbatim([f"etcd-resize role {prefix and f'--prefix {prefix}'} ManagedPolicyArns={policy}"])
+    world.write_control_file("demanded", "\n".join((*COVERED_READS, *UNCOVERED_ACTIONS)))
+
+    output = desk.run_verbatim([f"! {format_creation_command(world)} --stack {world.stack}"])
+    for _ in UNCOVERED_ACTIONS:
+        if world.status != "CREATE_COMPLETE":
+            assert "is up to date" in output
+            (line,) = NEXT_COMMAND_PATTERN.findall(output)
+            output = desk.run_verbatim([f"{line} || true"])
+    assert world.status == "CREATE_COMPLETE", output
+    attached = iam.list_attached_role_policies(RoleName=format_role_name(prefix))["AttachedPolicies"]
+    assert policy in {entry["PolicyArn"] for entry in attached}
+    extra = [
+        iam.get_policy_version(PolicyArn=entry["PolicyArn"], VersionId="v1")
+        for entry in attached
+        if "-extra-" in entry["PolicyName"]
+    ]
+    assert set(re.findall(r"\w+:[A-Z]\w+", str(extra))) == {line.split()[1] for line in UNCOVERED_ACTIONS}
 
 
 def test_own_boundary_must_also_allow_what_the_service_role_needs(

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.deployment import role_stacks
 from etcd_resize_cli.release_files import read_template_text
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread
@@ -266,7 +265,7 @@ def create_old_role(playground: Playground) -> None:
     """Create the service role as an earlier release did."""
     client = playground.client("cloudformation")
     change = client.update_stack if playground.describe_stack(roles.ROLE_STACK_NAME) else client.create_stack
-    template = ROLE_REVISION_PATTERN.sub("1", read_template_text(role_stacks.ROLE_TEMPLATE_NAME))
+    template = ROLE_REVISION_PATTERN.sub("1", read_template_text(roles.ROLE_TEMPLATE_NAME))
     change(StackName=roles.ROLE_STACK_NAME, TemplateBody=template, Capabilities=["CAPABILITY_NAMED_IAM"])
     playground.wait_for_stack_operation(roles.ROLE_STACK_NAME)
 

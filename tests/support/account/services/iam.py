@@ -1,4 +1,4 @@
-"""Simulate the roles of IAM, without their policies."""
+"""Simulate the roles and the managed policies of IAM. No policy is evaluated."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ class IamService:
     def __init__(self) -> None:
         self.roles: dict[str, dict[str, str]] = {}
         """The tags of each role, by name."""
+        self.policies: dict[str, str] = {}
+        """The document of each managed policy, by ARN."""
 
     def add_service_role(self, name: str = "etcd-resize", **tags: str) -> None:
         """Add a role with these tags, whose keys get the product's prefix."""
@@ -24,3 +26,13 @@ class IamService:
 
     def list_roles(self, request: Document) -> Document:
         return {"Roles": [{"RoleName": name} for name in self.roles]}
+
+    def create_policy(self, request: Document) -> None:
+        if (arn := f"{IAM_ARN}:policy/{request['PolicyName']}") in self.policies:
+            raise build_error("EntityAlreadyExists", status=409)
+        self.policies[arn] = request["PolicyDocument"]
+
+    def get_policy(self, request: Document) -> Document:
+        if request["PolicyArn"] not in self.policies:
+            raise build_error("NoSuchEntity", status=404)
+        return {"Policy": {"Arn": request["PolicyArn"]}}
