@@ -123,7 +123,9 @@ class RecoveryMember:
         machines.restart(self.machine._get_machine_state())
 
 
-class _BucketHandler(SimpleHTTPRequestHandler):
+class BucketHandler(SimpleHTTPRequestHandler):
+    """Serves and stores the files of a folder, as S3 does with presigned URLs."""
+
     protocol_version = "HTTP/1.1"
 
     def do_PUT(self) -> None:
@@ -138,7 +140,9 @@ class _BucketHandler(SimpleHTTPRequestHandler):
 
 
 @contextmanager
-def serve_folder(folder: Path, address: str) -> Iterator[Callable[[str], str]]:
+def serve_folder(
+    folder: Path, address: str, handler: type[BucketHandler] = BucketHandler
+) -> Iterator[Callable[[str], str]]:
     """Serve the files of a folder over HTTPS while the block runs.
 
     Yield a function that returns a file's URL and SHA-256 checksum in the format of a restore command.
@@ -150,7 +154,7 @@ def serve_folder(folder: Path, address: str) -> Iterator[Callable[[str], str]]:
     subprocess.run(command, capture_output=True, check=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, folder / "server.key")
-    with ThreadingHTTPServer((address, 0), partial(_BucketHandler, directory=folder)) as server:
+    with ThreadingHTTPServer((address, 0), partial(handler, directory=folder)) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
         thread.start()

@@ -27,12 +27,25 @@ identify_command() {
     esac
 }
 
+# Create the files `command` and `message` in $work_dir, as links to deleted files that this process keeps open.
+#
+# A command can contain presigned URLs of the data. The kernel discards these files even if the agent is killed.
+create_request_files() {
+    # true tests the redirections. If they failed for exec, the shell would exit without a response.
+    true 5>"$work_dir/command" 6>"$work_dir/message" &&
+        exec 5>"$work_dir/command" 6>"$work_dir/message" &&
+        rm "$work_dir/command" "$work_dir/message" &&
+        ln -s "/proc/$$/fd/5" "$work_dir/command" &&
+        ln -s "/proc/$$/fd/6" "$work_dir/message"
+}
+
 # Authenticate the command in $request, and run its script. The script's argument is a private directory in memory,
 # in which the file `command` holds the command without its signature.
 run_command() {
     local name
     work_dir=$(mktemp -d "$RUNTIME_DIR/request.XXXXXX") || refuse "cannot write to $RUNTIME_DIR"
     trap 'rm -rf "$work_dir"' EXIT
+    create_request_files || refuse "cannot write to $RUNTIME_DIR"
     printf '%s' "$request" >"$work_dir/command" || refuse "cannot write to $RUNTIME_DIR"
     if uses_tls; then
         unwrap_signed_command "$work_dir"

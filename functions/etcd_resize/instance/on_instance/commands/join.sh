@@ -77,9 +77,7 @@ join_with_restored_data() {
     rm -f "$RESTORE_MESSAGE_FILE"
     cp "$new_join_file" "$PENDING_JOIN_FILE"
     accept_and_continue
-    set -f
-    # shellcheck disable=SC2086 # The words are the arguments.
-    sh ./commands/restore.sh $restore_arguments
+    printf '%s\n' "$restore_arguments" | sh ./commands/restore.sh
     rm -f "$PENDING_JOIN_FILE"
 }
 

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Restore a snapshot or the member's own data, and start etcd as the first member of a new cluster.
 #
-# Usage: restore.sh URL SHA256 [REVISION_BUMP], or restore.sh data - [REVISION_BUMP]
+# The standard input is "URL SHA256 [REVISION_BUMP]" or "data - [REVISION_BUMP]". As an argument, the URL would be
+# visible to every user of the instance.
 #
 # join.sh runs this script while it holds the lock. After a failure or a power cut, etcd stays stopped, and the
 # member's own data is intact.
@@ -11,9 +12,8 @@
 
 DEFAULT_REVISION_BUMP=1000000000
 
-source=$1
-expected_sha256=$2
-revision_bump=${3:-$DEFAULT_REVISION_BUMP}
+read -r source expected_sha256 revision_bump || exit 1
+revision_bump=${revision_bump:-$DEFAULT_REVISION_BUMP}
 source_name=${source%%\?*}
 source_name=${source_name##*/}
 
@@ -71,5 +71,5 @@ fi
 write_file "$JOINED_FILE" 0
 activate_join_file "$RESTORING_JOIN_FILE" || fail "the disk is full or read-only"
 # The output of a successful restore can contain warnings, so it goes to the journal.
-printf '%s\n' "$output"
+redact_urls "$output"
 restart_etcd_without_waiting

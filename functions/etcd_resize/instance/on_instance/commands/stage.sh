@@ -43,7 +43,7 @@ output=$(stage_data 2>&1)
 exit_status=$?
 if [ "$exit_status" = 0 ]; then
     # The output of a successful restore can contain warnings, so it goes to the journal.
-    printf '%s\n' "$output"
+    redact_urls "$output"
     report_result ready
     exit
 fi

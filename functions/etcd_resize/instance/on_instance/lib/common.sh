@@ -159,9 +159,14 @@ find_data_read_error() {
     stat "$WAL_DIR" 2>&1 >/dev/null | grep -v 'No such file or directory'
 }
 
-# Print the cause of a failure in one line, given the output of the failed program. Signatures of URLs are removed.
+# Print the output of a program without the query strings of its URLs, which hold their signatures.
+redact_urls() {
+    printf '%s\n' "$1" | sed 's/?[^ ]*//g'
+}
+
+# Print the cause of a failure in one line, given the output of the failed program.
 summarize_failure() {
-    printf '%s\n' "$1" | sed 's/?[^ ]*//g' | awk -f ./lib/find_error.awk | sed -n 's/^etcd: //p'
+    redact_urls "$1" | awk -f ./lib/find_error.awk | sed -n 's/^etcd: //p'
 }
 
 # Allocate the reserve, or as much of it as fits.
