@@ -7,12 +7,14 @@ prefix has its own bucket, so that the operators of other stacks cannot replace 
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable
 from pathlib import Path
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code
+from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 
@@ -83,7 +85,32 @@ def ensure_upload_bucket(account: Account, echo: Callable[[str], None], role_pre
         s3.create_bucket(
             Bucket=name, **({} if account.region == "us-east-1" else {"CreateBucketConfiguration": location})
         )
+        _require_tls(account, name, echo)
     return name
+
+
+def _require_tls(account: Account, bucket: str, echo: Callable[[str], None]) -> None:
+    """Give a new bucket a policy that denies requests without TLS, or print why that has failed.
+
+    The operators' policies do not allow this, because a bucket policy could also let another account replace the
+    code. The command itself always uses TLS, so it continues without the policy.
+    """
+    s3 = account.client("s3")
+    arn = f"arn:{s3.meta.partition}:s3:::{bucket}"
+    statement = {
+        "Sid": "OnlyEncryptedConnections",
+        "Effect": "Deny",
+        "Principal": "*",
+        "Action": "s3:*",
+        "Resource": [arn, f"{arn}/*"],
+        "Condition": {"Bool": {"aws:SecureTransport": "false"}},
+    }
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    try:
+        s3.put_bucket_policy(Bucket=bucket, Policy=policy, ExpectedBucketOwner=account.account_id)
+    except (BotoCoreError, ClientError) as error:
+        denials.dismiss(error)
+        echo(f"the bucket has no policy that requires TLS, which an administrator can add later: {error}")
 
 
 def _put_object_if_missing(

@@ -37,6 +37,7 @@ ACTIONS_WITHOUT_GRANT = {
     "sts:GetCallerIdentity",  # This action needs no permission.
     "iam:ListRoles",  # `role` needs an administrator, and other commands only improve their advice with it.
     "iam:DeleteRole",  # This is no call, but the command's own function delete_role.
+    "s3:PutBucketPolicy",  # Without it, a new upload bucket merely does not require TLS.
     "lambda:GetPolicy",  # The command calls IAM's method of the same name.
 }
 GRANTED_ACTIONS = {action for grant in ALL_GRANTS for action in grant.actions.split()}

@@ -17,6 +17,8 @@ class S3Service:
         self._region, self._clock = region, clock
         self.buckets = {BUCKET_NAME: region}
         """The region of each bucket."""
+        self.policies: dict[str, str] = {}
+        """The policy of each bucket that has one."""
         self.store = FakeS3()
         self.list_placeholders: Callable[[], Iterable[str]] = list
         """Returns the keys of further objects in the stack's bucket that have no content, such as fake snapshots."""
@@ -29,6 +31,10 @@ class S3Service:
 
     def create_bucket(self, request: Document) -> None:
         self.buckets[request["Bucket"]] = self._region
+
+    def put_bucket_policy(self, request: Document) -> None:
+        self.head_bucket(request)
+        self.policies[request["Bucket"]] = request["Policy"]
 
     def head_bucket(self, request: Document) -> Document:
         if request["Bucket"] not in self.buckets:
