@@ -61,7 +61,9 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(RESIZE_LINE.format(**resize))
         if options.rounds or options.restores:
             playground.package()
-        for round_measurements in measure_restores(playground, folder, dict(options.restores), echo):
+        for round_measurements in measure_restores(
+            playground, folder, dict(options.restores), echo, with_key=options.restore_with_key
+        ):
             restores.extend(round_measurements)
             save_result()  # A later failure must not lose this round.
         for growth in measure_cluster_growths(
@@ -147,6 +149,11 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         default=[_parse_restore_rounds(text) for text in ("3x200=3", "3x1000=3", "1x2000=1")],
         metavar="MEMBERSxMEGABYTES=ROUNDS",
         help="the size of a cluster, and how often the stack and a bare script each restore it",
+    )
+    parser.add_argument(
+        "--restore-with-key",
+        action="store_true",
+        help="in each round of the restores, also restore a stack that has SnapshotKeyArn",
     )
     parser.add_argument(
         "--commands",

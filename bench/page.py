@@ -11,6 +11,7 @@ from typing import Any
 
 from bench.restore_profile import STEPS
 from bench.results import (
+    KEY_FIGURES,
     MAX_SAM_TO_COMMAND_RATIO,
     PROVIDER_MEGABYTES,
     PROVIDER_TIMEOUT_SECONDS,
@@ -28,6 +29,7 @@ GROWTH_TABLE_MARKER, END_MARKER = (
 )
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
+KEY_TABLE_MARKER = "<!-- figures of the restores with a key: written by make bench-page -->"
 RESTORE_CASE_CELL = "{members} x {megabytes} MB"
 PROFILE_CELL = "{seconds:.1f} ({function_cpu_seconds:.1f}, {server_cpu_seconds:.1f})"
 GROWTH_TABLE_HEADER = (
@@ -89,6 +91,21 @@ def render_restore_tables(result: Mapping[str, Any]) -> list[str]:
         for row in restores
     ]
     return [*_render_table(result, header, rows), "", *_render_lambda_usage_table(restores)]
+
+
+def render_key_table(result: Mapping[str, Any]) -> list[str]:
+    """Return a Markdown table that compares the restores with a KMS key with those without one."""
+    header = (
+        *("members x data", "rounds", "gap, s", "ratio", "whole command, s", "ratio"),
+        *("CPU time of the Lambda functions, s", "ratio"),
+    )
+    rows = []
+    for row in result["restores"]:
+        cells = [RESTORE_CASE_CELL.format(**row), str(row["rounds"])]
+        for comparison in (row["with_key"][figure] for figure in KEY_FIGURES):
+            cells += [format_spread(comparison["spread"]), f"**{comparison['ratio']:.2f}**"]
+        rows.append(cells)
+    return _render_table(result, header, rows)
 
 
 def render_analysis(result: Mapping[str, Any]) -> list[str]:
@@ -175,7 +192,10 @@ def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
         (COMMAND_TABLE_MARKER, "commands", render_command_table),
         (RESTORE_TABLE_MARKER, "restores", render_restore_tables),
     )
-    return {marker: render(result) for marker, key, render in sections if result.get(key)}
+    tables = {marker: render(result) for marker, key, render in sections if result.get(key)}
+    if any(row.get("with_key") for row in result.get("restores", ())):
+        tables[KEY_TABLE_MARKER] = render_key_table(result)
+    return tables
 
 
 def replace_between_markers(

@@ -20,7 +20,7 @@ from bench import clients
 from bench.baseline import build_cli_command
 from bench.restore_profile import CpuSample, build_profile
 from bench.restore_script import TIMEOUT_SECONDS, RestoreScript
-from bench.results import SCRIPT_METHOD, STACK_METHOD
+from bench.results import KMS_KEY_METHOD, SCRIPT_METHOD, STACK_METHOD
 from bench.rounds import STACK_PARAMETERS
 from bench.sampling import rotate_for_round
 from etcd_resize.etcd.client import create_client
@@ -68,40 +68,54 @@ class FunctionUsage:
 
 
 def measure_restores(
-    playground: Playground, folder: Path, rounds: Mapping[RestoreCase, int], echo: Callable[[str], None]
+    playground: Playground,
+    folder: Path,
+    rounds: Mapping[RestoreCase, int],
+    echo: Callable[[str], None],
+    *,
+    with_key: bool = False,
 ) -> Iterator[list[dict[str, Any]]]:
     """Restore a snapshot with each method in turn, and yield the measurements of each round.
 
-    ``rounds`` has the number of rounds for each case. A new stack is created for each case.
+    ``rounds`` has the number of rounds for each case. A new stack is created for each case. With ``with_key``, a
+    second stack with the same amount of data and with a KMS key takes its turn, too.
     """
-    _check_enough_memory(max((case.megabytes for case in rounds), default=0))
+    _check_enough_memory(max((case.megabytes for case in rounds), default=0), with_key=with_key)
     for case, round_count in rounds.items():
         echo(f"creating a cluster of size {case.members} with {case.megabytes} MB")
-        target = _create_target(playground, case)
+        stack_name = f"restore-{case.members}x{case.megabytes}"
+        target = _create_target(World(playground, stack_name), case)
+        targets = {STACK_METHOD: target}
+        if with_key:
+            echo("creating the same cluster with a KMS key")
+            key_arn = playground.client("kms").create_key()["KeyMetadata"]["Arn"]
+            world = World(playground, f"{stack_name}-key")
+            targets[KMS_KEY_METHOD] = _create_target(world, case, SnapshotKeyArn=key_arn)
         echo("creating the cluster of the script")
         with closing(
             RestoreScript(target.world, target.uri, case.members, folder / "restore-script")
         ) as script:
             methods = {
                 SCRIPT_METHOD: partial(_restore_with_script, script),
-                STACK_METHOD: partial(_restore_and_profile, target, echo),
+                **{name: partial(_restore_and_profile, each, echo) for name, each in targets.items()},
             }
             for round_number in range(1, round_count + 1):
                 measurements = []
                 for name, restore in rotate_for_round(methods.items(), round_number):
                     measurements.append({**case._asdict(), "round": round_number, "way": name, **restore()})
                     echo(RESTORE_LINE.format(**measurements[-1]))
-                    _delete_databases(target.world, keep=target.uri)
+                    used_target = targets.get(name, target)
+                    _delete_databases(used_target.world, keep=used_target.uri)
                 yield measurements
-        _delete_databases(target.world, keep="")
-        for machine in target.world.machines:
-            playground.kill(machine)
+        for world in (each.world for each in targets.values()):
+            _delete_databases(world, keep="")
+            for machine in world.machines:
+                playground.kill(machine)
 
 
-def _create_target(playground: Playground, case: RestoreCase) -> RestoreTarget:
-    """Create a stack, fill its cluster, and take a snapshot."""
-    world = World(playground, f"restore-{case.members}x{case.megabytes}")
-    world.resize(case.members, **STACK_PARAMETERS)
+def _create_target(world: World, case: RestoreCase, **parameters: str) -> RestoreTarget:
+    """Create a stack with these further parameters, fill its cluster, and take a snapshot."""
+    world.resize(case.members, **STACK_PARAMETERS, **parameters)
     clients.fill_cluster(world.endpoints, world.client_bundle, case.megabytes, VALUES_PER_WRITE)
     with closing(create_client(world.endpoints[0], world.client_bundle(), timeout=60)) as etcd:
         etcd.put("/lock", "held", etcd.lease(LOCK_TTL_SECONDS))
@@ -215,11 +229,15 @@ def _delete_databases(world: World, keep: str) -> None:
                 s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
 
 
-def _check_enough_memory(megabytes: int) -> None:
-    """Raise PlaygroundError unless this machine has the free memory for a restore of this size."""
+def _check_enough_memory(megabytes: int, *, with_key: bool) -> None:
+    """Raise PlaygroundError unless this machine has the free memory for a restore of this size.
+
+    The stacks take turns, so the one with a key adds only its snapshot.
+    """
+    copies = MEMORY_PER_SNAPSHOT_BYTE + (1 if with_key else 0)
     lines = Path("/proc/meminfo").read_text(encoding="ascii").splitlines()
     available = next(int(line.split()[1]) // 1000 for line in lines if line.startswith("MemAvailable:"))
-    if (needed := MEMORY_PER_SNAPSHOT_BYTE * megabytes) > available:
+    if (needed := copies * megabytes) > available:
         raise PlaygroundError(
             f"a restore of {megabytes} MB needs {needed} MB of memory, and {available} MB are free: choose less data"
             " with --restores"

@@ -10,8 +10,12 @@ from bench.sampling import compute_spread
 
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""
+KMS_KEY_METHOD = "stack with a key"
+"""A further method of restoring a snapshot: the command restores a stack that has ``SnapshotKeyArn``."""
 SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
 """The two commands that resize a cluster."""
+KEY_FIGURES = ("gap_seconds", "seconds", "function_cpu_seconds")
+"""The figures of a restore that are compared with and without a KMS key."""
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
@@ -82,7 +86,8 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
     script_ratio = gaps[STACK_METHOD]["median"] / gaps[SCRIPT_METHOD]["median"]
     stack = [run for run in runs if run["way"] == STACK_METHOD]
     cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
-    peak_megabytes = max(run["function_peak_megabytes"] for run in stack)
+    with_key = [run for run in runs if run["way"] == KMS_KEY_METHOD]
+    peak_megabytes = max(run["function_peak_megabytes"] for run in (*stack, *with_key))
     goals = {f"the functions fit into {PROVIDER_MEGABYTES} MB": peak_megabytes < PROVIDER_MEGABYTES}
     return {
         "members": members,
@@ -99,8 +104,22 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
             for step, figures in stack[-1]["profile"].items()
         },
         "log": stack[-1]["log"],
+        "with_key": _compare_restores_with_key(with_key, stack) if with_key else None,
         "missed_goals": [goal for goal, is_reached in goals.items() if not is_reached],
         "reached": all(goals.values()),
+    }
+
+
+def _compare_restores_with_key(
+    with_key: Sequence[Mapping[str, Any]], without_key: Sequence[Mapping[str, Any]]
+) -> dict[str, dict[str, Any]]:
+    """Return the spread of each figure with a KMS key, and the ratio of its median to the median without a key."""
+    return {
+        figure: {
+            "spread": compute_spread(run[figure] for run in with_key),
+            "ratio": median(run[figure] for run in with_key) / median(run[figure] for run in without_key),
+        }
+        for figure in KEY_FIGURES
     }
 
 

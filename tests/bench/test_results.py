@@ -10,6 +10,7 @@ from bench.page import (
     COMMAND_TABLE_MARKER,
     END_MARKER,
     GROWTH_TABLE_MARKER,
+    KEY_TABLE_MARKER,
     PAGE_FILE,
     RESTORE_TABLE_MARKER,
     render_analysis,
@@ -20,6 +21,7 @@ from bench.page import (
 from bench.restore_profile import STEPS, CpuSample, build_profile
 from bench.results import (
     ETCD_RESIZE_COMMAND,
+    KMS_KEY_METHOD,
     SAM_COMMAND,
     SCRIPT_METHOD,
     STACK_METHOD,
@@ -146,6 +148,32 @@ def test_restore_reports_the_ratio_of_the_gaps_and_a_lack_of_memory(
     assert f"| 1. {STEPS[0]} | 2.0 (1.0, 0.5) |" in analysis
     assert marker == RESTORE_TABLE_MARKER
     assert marker in PAGE_FILE.read_text(encoding="utf-8")
+
+
+def test_restore_with_a_key_is_compared_with_the_command_without_one() -> None:
+    common = {"members": 3, "megabytes": 200, "function_peak_megabytes": 100, "profile": {}, "log": []}
+    figures = {SCRIPT_METHOD: (2, 0, 0), STACK_METHOD: (4, 20, 3), KMS_KEY_METHOD: (5, 22, 6)}
+    restores = summarize_restore_measurements(
+        [
+            {
+                **common,
+                "way": way,
+                "gap_seconds": gap,
+                "seconds": seconds,
+                "function_cpu_seconds": cpu_seconds,
+            }
+            for way, (gap, seconds, cpu_seconds) in figures.items()
+        ]
+    )
+    tables = render_tables(
+        {"restores": restores, "day": "2027-01-02", "machine": "2 cores", "etcd": "3.6.18"}
+    )
+    assert tables[KEY_TABLE_MARKER][-1] == (
+        "| 3 x 200 MB | 1 | 5.0 (5.0 to 5.0) | **1.25** | 22.0 (22.0 to 22.0) | **1.10** | 6.0 (6.0 to 6.0) |"
+        " **2.00** |"
+    )
+    assert restores[0]["script_ratio"] == 2
+    assert KEY_TABLE_MARKER in PAGE_FILE.read_text(encoding="utf-8")
 
 
 def test_restore_profile_divides_the_whole_command_into_steps() -> None:
