@@ -50,8 +50,7 @@ class Lifecycle:
             command_folder = _install_command_and_create_role(self._playground)
         home = self._playground.directory / "homes" / world.stack
         home.mkdir(parents=True, exist_ok=True)
-        folders = (command_folder, tools.find_etcd().parent, tools.find_aws_cli().parent)
-        path = (*map(str, folders), self._playground.environment["PATH"])
+        path = (str(command_folder), str(tools.find_etcd().parent), self._playground.environment["PATH"])
         world.shell_options = (f"--chdir={home}", f"PATH={os.pathsep.join(path)}")
         self._creation_command = self._create_vpc_and_format_creation_command()
 
