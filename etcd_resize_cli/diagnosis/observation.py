@@ -88,7 +88,7 @@ def observe_stack(
     situation = replace(
         situation,
         prerequisite_command=next(filter(None, commands), ""),
-        missing_grant=missing and missing_grants.build_grant_finding(account, stack, missing),
+        missing_grant=missing_grants.build_grant_finding(account, stack, missing) if missing else None,
         was_denied=any(cause.kind == "denied" for cause in causes.values()),
         is_cluster_deleted=is_partly_deleted and bool(list_leftovers_of_deleted_cluster(account, stack)),
     )

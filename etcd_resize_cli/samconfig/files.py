@@ -185,7 +185,7 @@ class _TextLoader(yaml.SafeLoader):
         self._sizes: dict[yaml.Node | None, tuple[int, int]] = {}
         """The nodes and the characters in each complete node."""
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         """Parse a node, and reject the document once it is too large. A few nested aliases can stand for gigabytes."""
         is_alias, nodes_before, characters_before = (
             self.check_event(yaml.AliasEvent),
