@@ -13,7 +13,13 @@ from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.health.assessment import assess_cluster
-from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart, plan_revival
+from etcd_resize.planning.restarts import (
+    RestartBatch,
+    RestartRefusal,
+    describe_restart_without_wait,
+    plan_next_restart,
+    plan_revival,
+)
 from etcd_resize_cli.cloud.report_parser import parse_report
 
 
@@ -192,3 +198,16 @@ def test_repair_does_not_start_a_member_that_a_recovery_has_left_behind() -> Non
     assert list_revived_members({"state": "unavailable", "members": [], "abandoned": ["etcd-3"]}) == [
         "etcd-1"
     ]
+
+
+@pytest.mark.parametrize(("stopped", "is_advised"), [((), True), ((3,), False)])
+def test_restart_without_a_wait_is_advised_only_if_it_would_be_accepted(
+    stopped: Collection[int], *, is_advised: bool
+) -> None:
+    instances = [
+        MemberInstance(f"etcd-{n}", f"10.0.0.{n}", f"i-{n}", "stopped" if n in stopped else "running")
+        for n in (1, 2, 3)
+    ]
+    assessment = assess_cluster(parse_report({"state": "unavailable"}), instances)
+    advice = describe_restart_without_wait(assessment, assessment.members[1])
+    assert advice.endswith("etcd-resize restart etcd-2") == is_advised

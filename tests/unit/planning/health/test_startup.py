@@ -90,3 +90,55 @@ def test_starting_minority_is_not_awaited() -> None:
 def test_member_that_has_long_waited_for_a_quorum_counts_towards_the_majority() -> None:
     assessment = assess(LOADING, replace(LOADING, etcd_uptime_seconds=9000), InstanceStatus())
     assert [member.name for member in startup.find_pending_start(assessment).members] == ["etcd-1"]
+
+
+HIDDEN = InstanceStatus()
+
+
+@pytest.mark.parametrize(
+    ("statuses", "restarts", "seconds_left"),
+    [
+        ((LOADING, HIDDEN, HIDDEN), {}, 140),
+        ((HIDDEN, HIDDEN, HIDDEN), {"etcd-1": 10}, 230),
+        ((HIDDEN, HIDDEN, HIDDEN), {"etcd-1": 10, "etcd-2": 200}, 230),
+        ((HIDDEN, HIDDEN, HIDDEN), {"etcd-1": 240}, None),
+        ((HIDDEN, HIDDEN, HIDDEN), {}, None),
+        ((FAULTY["fatal error"], HIDDEN, HIDDEN), {"etcd-1": 10}, None),
+        ((LOADING, LOADING, HIDDEN), {}, None),
+        ((LOADING, LOADING, HIDDEN, HIDDEN, HIDDEN), {}, 140),
+        ((HIDDEN, FAULTY["inactive"], HIDDEN), {"etcd-1": 10}, None),
+        ((HIDDEN, HIDDEN), {"etcd-1": 10}, None),
+    ],
+)
+def test_start_delays_a_stop_only_if_the_other_members_may_have_a_quorum(
+    statuses: tuple[InstanceStatus, ...], restarts: dict[str, float], seconds_left: int | None
+) -> None:
+    pending = startup.find_start_beside_unseen_quorum(assess(*statuses), restarts)
+    assert (pending and pending.seconds_left) == seconds_left
+
+
+@pytest.mark.parametrize(
+    ("answers", "is_awaited"),
+    [
+        ({"etcd-2": "etcd-3"}, True),
+        ({"etcd-2": ""}, False),
+        ({"etcd-1": "etcd-3"}, False),
+    ],
+    ids=["follower of a hidden leader", "member without a leader", "start has finished"],
+)
+def test_answers_of_etcd_show_whether_a_start_delays_a_stop(
+    answers: dict[str, str], *, is_awaited: bool
+) -> None:
+    """``answers`` has the leader that each answering member follows."""
+    members = tuple(
+        ReportedMember(
+            id=name,
+            name=name,
+            endpoint=f"http://{name}:2379",
+            reachable=name in answers,
+            follows=answers.get(name, ""),
+        )
+        for name in ("etcd-1", "etcd-2", "etcd-3")
+    )
+    assessment = assess_cluster(HealthReport(members=members, snapshot_size=GIB))
+    assert bool(startup.find_start_beside_unseen_quorum(assessment, {"etcd-1": 10})) == is_awaited
