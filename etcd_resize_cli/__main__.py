@@ -148,7 +148,8 @@ def main(argv: list[str] | None = None) -> int:
             if arguments.command == "help":
                 return (status := print_topic(arguments.topic))
             if arguments.command == "completion":
-                return (status := load_subcommand("completion").print_script(arguments.shell))
+                load_subcommand("completion").print_script(arguments.shell)
+                return (status := 0)
             return (status := _run_command_and_report_errors(arguments, command_line, output_context))
     except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
         return 1

@@ -120,7 +120,11 @@ class Manual:
             yield f"\n{group}:"
             for topic, path in self.topics.items():
                 if GROUP_TITLES.get(posixpath.dirname(path), "Other") == group:
-                    yield f"  {topic:{width}}  {self.pages[path].splitlines()[0].lstrip('# ')}"
+                    yield f"  {topic:{width}}  {self.get_title(path)}"
+
+    def get_title(self, path: str) -> str:
+        """Return the first heading of a page."""
+        return self.pages[path].splitlines()[0].lstrip("# ")
 
 
 def load_manual() -> Manual:

@@ -9,10 +9,11 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from typing import cast
 
 from markdown_it.token import Token
 from rich import box, markdown
-from rich.console import Console, ConsoleOptions, RenderResult
+from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
 from rich.table import Table
 from rich.text import Text
 from rich.theme import Theme
@@ -34,7 +35,7 @@ class _Page(markdown.BlockQuote):
     style_name = "none"
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        return _lay_out_blocks(self.elements, console, indentation="")
+        return _lay_out_blocks(_list_blocks(self), console, indentation="")
 
 
 class _PageMarkdown(markdown.Markdown):
@@ -65,8 +66,13 @@ def render_page(text: str, width: int) -> str:
     return capture.get().replace(NO_BREAK_SPACE, " ").strip("\n")
 
 
+def _list_blocks(container: markdown.BlockQuote | markdown.ListItem) -> list[RenderableType]:
+    """Return the blocks that an element contains. rich's annotations do not declare its container as iterable."""
+    return list(cast("Iterable[RenderableType]", container.elements))
+
+
 def _lay_out_blocks(
-    blocks: Iterable[object], console: Console, indentation: str, marker: str = ""
+    blocks: Iterable[RenderableType], console: Console, indentation: str, marker: str = ""
 ) -> RenderResult:
     """Yield the lines of the blocks, with an empty line between them. ``marker`` starts the item of a list."""
     for index, block in enumerate(blocks):
@@ -94,16 +100,16 @@ def _lay_out_blocks(
                 headers, *rows = ([cell.content for cell in row.cells] for row in (row, *body))
                 yield from _lay_out_table(headers, rows, console, indentation)
             case _:
-                yield block  # type: ignore[misc]  # Each element of rich is renderable.
+                yield block
 
 
 def _lay_out_list(block: markdown.ListElement, console: Console, indentation: str) -> RenderResult:
     """Yield the lines of a list. An item that has several blocks is set apart from the next one."""
     for index, item in enumerate(block.items):
-        if index and len([*block.items[index - 1].elements]) > 1:
+        if index and len(_list_blocks(block.items[index - 1])) > 1:
             yield Text()
         marker = BULLET if block.list_type == "bullet_list_open" else f"{(block.list_start or 0) + index}. "
-        yield from _lay_out_blocks(item.elements, console, indentation + " " * len(marker), marker)
+        yield from _lay_out_blocks(_list_blocks(item), console, indentation + " " * len(marker), marker)
 
 
 def _lay_out_table(

@@ -14,7 +14,7 @@ from typing import Any
 import argcomplete
 from argcomplete.completers import FilesCompleter
 
-from etcd_resize_cli.manual import MERGED_TOPICS, load_manual
+from etcd_resize_cli.manual import MERGED_TOPICS, get_topic, load_manual
 
 UNREACHABLE_NARGS = 200
 """The number of ``NAME=VALUE`` arguments that the parser expects during a completion. With ``*``, it would expect no
@@ -26,10 +26,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("shell", choices=["bash", "zsh"], metavar="SHELL", help="bash or zsh")
 
 
-def print_script(shell: str) -> int:
-    """Print the script that registers the completion in a shell, and return the exit status."""
+def print_script(shell: str) -> None:
+    """Print the script that registers the completion in a shell."""
     print(argcomplete.shellcode(["etcd-resize"], shell=shell))
-    return 0
 
 
 def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
@@ -51,19 +50,26 @@ def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
     argcomplete.autocomplete(root_parser, always_complete_options=False)
 
 
-def _list_topics(**_: object) -> list[str]:
-    """List the topics of the manual."""
-    return [*load_manual().topics, *MERGED_TOPICS]
+def _list_topics(**_: object) -> dict[str, str]:
+    """List the topics of the manual, each with the description that zsh shows beside it."""
+    manual = load_manual()
+    titles = {topic: manual.get_title(path) for topic, path in manual.topics.items()}
+    return titles | {
+        topic: f"see {get_topic(link.partition('#')[0])}" for topic, link in MERGED_TOPICS.items()
+    }
 
 
-def _list_assignments(command: str, prefix: str, **_: object) -> list[str]:
-    """List ``NAME=`` for each parameter that the subcommand takes, or the allowed values once a name is complete."""
-    declarations = _load_parameter_declarations(command)
-    name, equals, _value = prefix.partition("=")
-    if equals and name in declarations:
-        return [f"{name}={value}" for value in declarations[name].get("AllowedValues", ())]
-    files = FilesCompleter()(prefix) if command == "user-data" else []
-    return [*(f"{name}=" for name in declarations), *files]
+def _list_assignments(command: str, prefix: str, **_: object) -> dict[str, str]:
+    """List ``NAME=`` for each parameter that the subcommand takes, or the allowed values once a name is complete.
+
+    Each completion is mapped to the description that zsh shows beside it.
+    """
+    completions = dict.fromkeys(FilesCompleter()(prefix), "your UserData") if command == "user-data" else {}
+    for name, declaration in _load_parameter_declarations(command).items():
+        values = declaration.get("AllowedValues", ()) if prefix.startswith(f"{name}=") else [""]
+        summary = declaration.get("Description", "").partition(". ")[0].strip()
+        completions |= {f"{name}={value}": summary for value in values}
+    return completions
 
 
 def _load_parameter_declarations(command: str) -> Mapping[str, Mapping[str, Any]]:
