@@ -166,7 +166,7 @@ def test_restore_with_a_key_is_compared_with_the_command_without_one() -> None:
         ]
     )
     tables = render_tables(
-        {"restores": restores, "day": "2027-01-02", "machine": "2 cores", "etcd": "3.6.18"}
+        {"restores": restores, "release": "0.15.0", "machine": "2 cores", "etcd": "3.6.18"}
     )
     assert tables[KEY_TABLE_MARKER][-1] == (
         "| 3 x 200 MB | 1 | 5.0 (5.0 to 5.0) | **1.25** | 22.0 (22.0 to 22.0) | **1.10** | 6.0 (6.0 to 6.0) |"
