@@ -34,6 +34,7 @@ from scripts.aws_trial.report import render_report
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
     INSTANCE_STACK_NAME,
+    KEYS_STACK_NAME,
     OTHER_VPC_STACK_NAME,
     PROBES_NAME,
 )
@@ -54,6 +55,7 @@ The trial creates these resources in the account {account}, in {region}:
 - an endpoint for S3 in that VPC, if it has none: this briefly interrupts open connections to S3 from that VPC
 - the stack {client}: a function that writes to the cluster
 - the stack {probes}: a function with a role, and briefly an SSM parameter and three secrets
+- the stack {keys}: a KMS key, a bucket, and a function with a role
 - the stack {instance}: an instance that is terminated at once
 - the stack {other_vpc}: an empty VPC
 - a bucket for sam's uploads, and one in another region
@@ -64,7 +66,7 @@ It skips the probes that the account forbids, and lists them in the report.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
 It costs about ${dollars:.2f}, for up to {peak_size} {instance_type}.
-At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS key seven days later.
+At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS keys seven days later.
 """
 
 
@@ -155,6 +157,7 @@ def _run_trial_and_write_report(
         "region": trial.account.region,
         "hours": MAX_DURATION_HOURS,
         "probes": PROBES_NAME,
+        "keys": KEYS_STACK_NAME,
         "instance": INSTANCE_STACK_NAME,
         "other_vpc": OTHER_VPC_STACK_NAME,
         "instance_type": trial.layout.instance_type,

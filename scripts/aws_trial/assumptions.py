@@ -16,6 +16,7 @@ from scripts.aws_trial.subjects import (
     dns,
     ec2_instances,
     event_dates,
+    kms_keys,
     lambda_functions,
     permissions,
     quotas,
@@ -36,6 +37,26 @@ ASSUMPTIONS: Assumptions = {
     "The functions have all permissions within their boundary": permissions.check_function_permissions,
     "The commands of `etcd-resize` succeed": workload.check_commands_succeed,
     "A restore brings back the keys of the snapshot": snapshots.check_restore_returns_to_snapshot,
+    "A presigned upload without a header gets the bucket's default KMS key": (
+        kms_keys.check_presigned_upload_gets_default_key
+    ),
+    "S3 uses a KMS key with the permissions of the caller or the signer, and names the denied action": (
+        kms_keys.check_denial_names_kms_action
+    ),
+    "The header `AES256` overrides the bucket's default KMS key, even a disabled one": (
+        kms_keys.check_header_overrides_default_key
+    ),
+    "A multipart upload names its KMS key, and its parts need `kms:Decrypt`, unlike a whole object": (
+        kms_keys.check_only_parts_need_decrypt
+    ),
+    "HeadObject names an object's KMS key, but does not use it": kms_keys.check_head_needs_no_key,
+    "With a KMS key, the ETag of an object is not its MD5": kms_keys.check_etag_is_not_md5,
+    "S3 reports a disabled KMS key with an error that the functions recognize": (
+        kms_keys.check_disabled_key_is_recognized
+    ),
+    "S3 accepts a missing KMS key as a bucket's default, and reports it only in a write": (
+        kms_keys.check_missing_default_key_fails_only_in_writes
+    ),
     "Lambda accepts a subnet twice, which a stack of release 0.7 can pass to it": (
         lambda_functions.check_repeated_subnet_accepted
     ),
@@ -186,7 +207,7 @@ ASSUMPTIONS: Assumptions = {
         workload.check_no_write_failed_or_lost
     ),
     "A client that knows only the initial DNS names finds the cluster at the end": dns.check_dns_names_still_work,
-    "Only the KMS key is left, which AWS deletes after seven days": lambda facts: check_list_is_empty(
+    "Only the KMS keys are left, which AWS deletes after seven days": lambda facts: check_list_is_empty(
         facts.leftover_resources, "nothing else"
     ),
 }
@@ -217,6 +238,16 @@ CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckRe
         ssm_parameters.check_deleted_ssm_parameter_keeps_resolved_value,
         ssm_parameters.check_only_deleted_ssm_parameter_is_invalid,
     ],
+    Probe.KMS_KEY: [
+        kms_keys.check_presigned_upload_gets_default_key,
+        kms_keys.check_denial_names_kms_action,
+        kms_keys.check_header_overrides_default_key,
+        kms_keys.check_only_parts_need_decrypt,
+        kms_keys.check_head_needs_no_key,
+        kms_keys.check_etag_is_not_md5,
+        kms_keys.check_disabled_key_is_recognized,
+        kms_keys.check_missing_default_key_fails_only_in_writes,
+    ],
     Probe.REPEATED_SUBNET: [lambda_functions.check_repeated_subnet_accepted],
     Probe.UNLISTED_INSTANCE: [unlisted_instance.check_unlisted_instance_deleted],
 }
@@ -228,6 +259,7 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether the VPC's resolver drops a withdrawn address within its TTL after INSYNC: resolve it during a shrink.",
     "Whether the VPC's resolver forgets a missing name within the SOA record's TTL: resolve one during a growth.",
     "Whether IAM denies the role for a prefix what its policies deny: restore a foreign snapshot with sam.",
+    "Whether a copy works with a KMS key of another account: set SnapshotCopyKeyArn, and take a snapshot.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
 )

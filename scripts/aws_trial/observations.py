@@ -48,8 +48,46 @@ class Probe(StrEnum):
     SECRETS = "the probes of Secrets Manager"
     DESCRIPTIONS = "the probes of DescribeStacks and of the events' dates"
     PROBE_STACK = "the probes of Lambda and SSM"
+    KMS_KEY = "the probes of S3 with a KMS key"
     REPEATED_SUBNET = "the probe of a repeated subnet"
     UNLISTED_INSTANCE = "the deletion of an instance that EC2 no longer lists"
+
+
+class KeyProbe(StrEnum):
+    """A call to a bucket whose default encryption is a KMS key."""
+
+    PRESIGNED_WRITE = "a presigned write"
+    READ = "a read"
+    DENIED_PRESIGNED_WRITE = "a presigned write whose signer may not use the key"
+    WRITE_WITH_HEADER = "a write with AES256"
+    WRITE_WITHOUT_DECRYPT = "a write without Decrypt"
+    HEAD_WITHOUT_DECRYPT = "a HEAD without Decrypt"
+    READ_WITHOUT_DECRYPT = "a read without Decrypt"
+    UPLOAD_START = "the start of a multipart upload"
+    PART = "a part"
+    UPLOAD_START_WITHOUT_DECRYPT = "the start of a multipart upload without Decrypt"
+    PART_WITHOUT_DECRYPT = "a part without Decrypt"
+    WRITE_WITH_DISABLED_KEY = "a write while the key is disabled"
+    READ_WITH_DISABLED_KEY = "a read while the key is disabled"
+    HEAD_WITH_DISABLED_KEY = "a HEAD while the key is disabled"
+    WRITE_WITH_HEADER_AND_DISABLED_KEY = "a write with AES256 while the key is disabled"
+    READ_WITH_HEADER_AND_DISABLED_KEY = "a read of that object while the key is disabled"
+    WRITE_WITH_MISSING_KEY = "a write while the default key does not exist"
+
+
+@dataclass(frozen=True)
+class S3Outcome:
+    """The text fields of a response of S3, or its error."""
+
+    fields: Mapping[str, str] = field(default_factory=dict)
+    error_code: str = ""
+    error_message: str = ""
+
+    def __str__(self) -> str:
+        if self.error_code:
+            return f"{self.error_code}: {self.error_message}"
+        encryption = self.fields.get("SSEKMSKeyId") or self.fields.get("ServerSideEncryption")
+        return f"accepted with {encryption.rpartition(':')[2]}" if encryption else "accepted"
 
 
 @dataclass(frozen=True)
@@ -165,6 +203,12 @@ class TrialObservations:
     """The bytes of a larger snapshot, and the seconds in which the proxy function has stored it."""
     etag_is_md5: tuple[bool, str] | None = None
     """Whether the ETag of a presigned upload has proved its MD5, and what S3 has reported."""
+    default_key_arn: str = ""
+    """The KMS key that is the default encryption of the probes' bucket."""
+    key_outcomes: dict[KeyProbe, S3Outcome] = field(default_factory=dict)
+    """S3's response to each call to that bucket."""
+    missing_default_key: str | None = None
+    """S3's response to a default encryption whose key does not exist."""
     copy_result: str | None = None
     """The region to which S3 copied the snapshot, or the reason why the copy failed."""
     cold_start_seconds: float | None = None

@@ -28,6 +28,7 @@ from scripts.aws_trial.observations import CLUSTER_STACK_NAME, Probe
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
     DESCRIPTIONS_STACK_NAME,
+    KEYS_STACK_NAME,
     NETWORK_STACK_NAME,
     PROBES_NAME,
 )
@@ -39,6 +40,7 @@ from scripts.aws_trial.subjects import (
     drift,
     ec2_instances,
     event_dates,
+    kms_keys,
     lambda_functions,
     permissions,
     quotas,
@@ -179,7 +181,7 @@ class Trial(TrialContext):
     def _run_probes(self) -> None:
         """Test the behaviours of AWS that need no cluster, and record the responses in ``facts``.
 
-        This creates an SSM parameter, temporary secrets and the stacks of descriptions.yaml and probes.yaml.
+        This creates an SSM parameter, temporary secrets and the stacks of descriptions.yaml, keys.yaml and probes.yaml.
         """
         lambda_, ssm, facts, bucket = (
             self.account.client("lambda"),
@@ -206,6 +208,9 @@ class Trial(TrialContext):
             )
             facts.dated_events = event_dates.probe_event_dates(self.account, DESCRIPTIONS_STACK_NAME, bucket)
             facts.descriptions = descriptions.probe_descriptions(self.account, DESCRIPTIONS_STACK_NAME)
+        with self.skip_if_forbidden(Probe.KMS_KEY):
+            self.account.create_stack(KEYS_STACK_NAME, TRIAL_DIR / "keys.yaml", {})
+            kms_keys.probe_default_key(self.account, KEYS_STACK_NAME, facts)
         with self.skip_if_forbidden(Probe.PROBE_STACK):
             self.resources.create_parameter(PARAMETER_VALUE)
             self.account.create_stack(

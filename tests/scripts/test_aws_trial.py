@@ -26,11 +26,20 @@ from playground.client.profiles import PROFILES
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
 from scripts.aws_trial.account import TrialAccount
-from scripts.aws_trial.assumptions import ASSUMPTIONS, select_playground_assumptions
+from scripts.aws_trial.assumptions import ASSUMPTIONS, CHECKS_BY_PROBE, select_playground_assumptions
 from scripts.aws_trial.context import TRIAL_DIR
-from scripts.aws_trial.observations import DatedEvent, DescriptionRecord, Event, Probe, TrialObservations
+from scripts.aws_trial.observations import (
+    DatedEvent,
+    DescriptionRecord,
+    Event,
+    KeyProbe,
+    Probe,
+    S3Outcome,
+    TrialObservations,
+)
 from scripts.aws_trial.report import render_report
-from scripts.aws_trial.resources import TrialResources
+from scripts.aws_trial.resources import KEYS_STACK_NAME, TrialResources
+from scripts.aws_trial.subjects import kms_keys
 from scripts.aws_trial.subjects.descriptions import probe_descriptions
 from scripts.aws_trial.subjects.event_dates import probe_event_dates
 from scripts.aws_trial.subjects.ssm_parameters import PARAMETER_VALUE
@@ -454,3 +463,39 @@ def test_the_report_evaluates_the_responses_to_the_probes(
 ) -> None:
     assert render_report(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
     assert render_report(deviating, "AWS", ASSUMPTIONS).count("| **no** |") == 1
+
+
+KEY_ARN = "arn:aws:kms:us-east-1:000000000000:key/1234"
+WITH_KEY = S3Outcome({"SSEKMSKeyId": KEY_ARN})
+DENIED_DECRYPTION = S3Outcome({}, "AccessDenied", "User: x is not authorized to perform: kms:Decrypt")
+
+
+@pytest.mark.parametrize(
+    ("probe", "deviating"),
+    [
+        (KeyProbe.READ, S3Outcome({"ServerSideEncryption": "AES256"})),
+        (KeyProbe.READ, S3Outcome({"SSEKMSKeyId": KEY_ARN, "ETag": f'"{kms_keys.CONTENT_MD5}"'})),
+        (KeyProbe.DENIED_PRESIGNED_WRITE, S3Outcome()),
+        (KeyProbe.READ_WITHOUT_DECRYPT, S3Outcome({}, "AccessDenied", "Access Denied")),
+        (KeyProbe.WRITE_WITH_HEADER, WITH_KEY),
+        (KeyProbe.PART_WITHOUT_DECRYPT, WITH_KEY),
+        (KeyProbe.HEAD_WITHOUT_DECRYPT, DENIED_DECRYPTION),
+        (KeyProbe.READ_WITH_DISABLED_KEY, S3Outcome({}, "InvalidRequest", "KMS.DisabledException")),
+        (KeyProbe.WRITE_WITH_MISSING_KEY, S3Outcome()),
+    ],
+)
+def test_report_names_a_deviating_use_of_the_kms_key(probe: KeyProbe, deviating: S3Outcome) -> None:
+    facts = TrialObservations(default_key_arn=KEY_ARN, key_outcomes={probe: deviating})
+    assert render_report(facts, "AWS", ASSUMPTIONS).count("| **no** |") == 1
+
+
+@pytest.mark.long
+@pytest.mark.stack
+def test_playground_uses_a_kms_key_as_the_trial_assumes(account: TrialAccount) -> None:
+    facts, resources, before = TrialObservations(), TrialResources(account, print), list_resources(account)
+    account.create_stack(KEYS_STACK_NAME, TRIAL_DIR / "keys.yaml", {})
+    kms_keys.probe_default_key(account, KEYS_STACK_NAME, facts)
+    report = render_report(facts, "AWS", ASSUMPTIONS)
+    assert report.count("| yes |") == len(CHECKS_BY_PROBE[Probe.KMS_KEY]), report
+    assert resources.delete_all() == []
+    assert list_resources(account) == before
