@@ -116,7 +116,8 @@ def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
     install_shared_build(world.playground, tmp_path_factory)
     desk = DocShell(world, tmp_path / "desk")
     desk.run_verbatim([f"etcd-resize role {prefix and f'--prefix {prefix}'} ManagedPolicyArns={policy}"])
-    world.write_control_file("demanded", "\n".join((*COVERED_READS, *UNCOVERED_ACTIONS)))
+    (control_dir := world.playground.control_dir / world.stack).mkdir(exist_ok=True)
+    (control_dir / "demanded").write_text("\n".join((*COVERED_READS, *UNCOVERED_ACTIONS)), encoding="utf-8")
 
     output = desk.run_verbatim([f"! {format_creation_command(world)} --stack {world.stack}"])
     for _ in UNCOVERED_ACTIONS:
