@@ -1,8 +1,9 @@
 """Adapt functions that were built for Lambda to the playground. Python imports this file at startup.
 
 Lambda has a different Python version than the host, and often a different CPU architecture, so the compiled modules
-of a layer cannot be loaded here. They are loaded from the directory COMPILED_MODULES instead, which has the same
-versions built for the host. All other modules come from the layer.
+of a layer cannot be loaded here. They are loaded from the directory COMPILED_MODULES instead, which has the locked
+versions built for the host. If an earlier release has another version of such a package, all of the package is loaded
+from there. All other modules come from the layer.
 
 Further environment variables:
 
@@ -21,6 +22,7 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from importlib.abc import MetaPathFinder
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
@@ -41,6 +43,23 @@ def can_load_extension(library: Path) -> bool:
     return f".{library.name.partition('.')[2]}" in EXTENSION_SUFFIXES and len(architectures) == 1
 
 
+def list_packages_of_other_versions(
+    layer: Path, libraries: AbstractSet[Path], replacement_dir: str
+) -> set[str]:
+    """Return the packages of each distribution that has one of the ``libraries``, and another version on the host.
+
+    A compiled module works only with the Python modules of its own version.
+    """
+    packages: set[str] = set()
+    for record in layer.glob("*.dist-info/RECORD"):
+        if Path(replacement_dir, record.parent.name).exists():
+            continue
+        files = [Path(line.partition(",")[0]) for line in record.read_text(encoding="utf-8").splitlines()]
+        if any(layer / file in libraries for file in files):
+            packages.update(".".join(file.parent.parts) for file in files if file.name == "__init__.py")
+    return packages
+
+
 class CompiledModuleFinder(MetaPathFinder):
     """An import hook that loads the layers' incompatible compiled modules from ``replacement_dir`` instead."""
 
@@ -53,6 +72,9 @@ class CompiledModuleFinder(MetaPathFinder):
             ".".join([*file.parent.relative_to(layer).parts, file.name.partition(".")[0]])
             for layer, file in libraries
         }
+        files = {file for _, file in libraries}
+        for layer in layers:
+            self._incompatible_modules |= list_packages_of_other_versions(layer, files, replacement_dir)
 
     def find_spec(
         self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None
