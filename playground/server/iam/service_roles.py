@@ -224,7 +224,8 @@ def _list_permissions_for_resource_operation(
     if operation == "delete":
         return
     demanded = denials.read_demanded_actions(root_stack["StackName"], resource_type)
-    yield from ((action, resource, {}) for action in demanded)
+    # IAM checks most of EC2's descriptions without a resource.
+    yield from ((action, "*" if action.startswith("ec2:Describe") else resource, {}) for action in demanded)
     if "upload" in names:
         yield READ_UPLOAD_ACTION, f"arn:aws:s3:::{names['upload']}", {}
     if resource_type == FUNCTION_TYPE:
