@@ -36,6 +36,7 @@ class StackParameters(Mapping[str, str]):
     missing value, the attribute raises KeyError.
     """
 
+    alarm_topic_arn = _TextParameter("AlarmTopicArn")
     auto_compaction_mode = _TextParameter("AutoCompactionMode")
     auto_compaction_retention = _TextParameter("AutoCompactionRetention")
     base_user_data = _TextParameter("BaseUserData")
@@ -147,6 +148,11 @@ class StackParameters(Mapping[str, str]):
     def quota_bytes(self) -> int | None:
         """Return the quota of a new member's database, or None if it is unknown."""
         return int(quota) if (quota := self.get("QuotaBackendBytes")) else None
+
+    @property
+    def has_empty_snapshot_rate(self) -> bool:
+        """Return whether ``SnapshotRate`` is known to be empty, which acts like ``off`` but may not be intended."""
+        return "SnapshotRate" in self and not self.snapshot_rate
 
     @property
     def snapshot_retention_days(self) -> float:

@@ -25,8 +25,10 @@ LAMBDA_READ_TIMEOUT_SECONDS = 930.0
 LAMBDA_CLIENT_CONFIG = Config(read_timeout=LAMBDA_READ_TIMEOUT_SECONDS, retries={"total_max_attempts": 1})
 """Retries are disabled, because boto3 must not invoke a function again while it is still running."""
 LAMBDA_READ_ATTEMPTS = 3
-FREE_TIER_CLIENT_CONFIG = Config(connect_timeout=3, read_timeout=5, retries={"total_max_attempts": 2})
-"""The timeouts are short, because this API runs in us-east-1, whose outage must not delay a repair elsewhere."""
+OPTIONAL_SERVICES = {"freetier", "sns"}
+"""The services that only inform. The first runs in us-east-1, and a private network may have no route to either."""
+OPTIONAL_CLIENT_CONFIG = Config(connect_timeout=3, read_timeout=5, retries={"total_max_attempts": 2})
+"""The timeouts are short, because an unreachable optional service must not delay a diagnosis or a repair."""
 RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
 """The configuration for all other services. It retries often, because CloudFormation throttles requests."""
 FAILED_ZONE_ATTEMPTS = 3
@@ -108,7 +110,7 @@ class Account:
             )  # a throttled function has not run
             client.meta.events.register("needs-retry", _get_lambda_read_retry_delay)
             return enable_tcp_keepalive(client)
-        config = FREE_TIER_CLIENT_CONFIG if service == "freetier" else RETRYING_CLIENT_CONFIG
+        config = OPTIONAL_CLIENT_CONFIG if service in OPTIONAL_SERVICES else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)
         client.meta.events.register("needs-retry", outages.get_outage_retry_delay)
         # This must run before botocore's own handler, which is registered for the service's event.

@@ -1,13 +1,46 @@
-"""Query the state of a stack's CloudWatch alarms and EventBridge schedules."""
+"""Query the state of a stack's CloudWatch alarms, their SNS topic, and its EventBridge schedules."""
 
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 
 from etcd_resize.aws import paginate
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
+
+
+@dataclass(frozen=True)
+class AlarmTopic:
+    """What SNS reports about the topic that the alarms notify. None means unknown."""
+
+    exists: bool | None = None
+    kms_key: str = ""
+    """The ID, the alias or the ARN of the key that encrypts the topic, or empty if none is known."""
+    has_confirmed_subscription: bool | None = None
+
+
+def describe_alarm_topic(account: Account, stack: Stack) -> AlarmTopic:
+    """Describe the topic in the stack's parameter ``AlarmTopicArn``, if there is one.
+
+    A denial causes no warning, because it is normal for another account's topic, and under an older policy.
+    """
+    arn = stack.parameters.alarm_topic_arn
+    if match := re.match(r"arn:[^:]+:sns:(?P<region>[^:]+):", arn):
+        with denials.skip_on_error("check the alarms' topic", warn_if_denied=False):
+            client = account.client("sns", match["region"])
+            try:
+                attributes = client.get_topic_attributes(TopicArn=arn).get("Attributes", {})
+            except client.exceptions.NotFoundException:
+                return AlarmTopic(exists=False)
+            confirmed = attributes.get("SubscriptionsConfirmed", "")
+            return AlarmTopic(
+                exists=True,
+                kms_key=attributes.get("KmsMasterKeyId", ""),
+                has_confirmed_subscription=int(confirmed) > 0 if confirmed.isdecimal() else None,
+            )
+    return AlarmTopic()
 
 
 def list_firing_alarms(account: Account, stack: Stack) -> dict[str, str]:

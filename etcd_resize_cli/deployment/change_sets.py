@@ -116,6 +116,9 @@ class StackChanger:
             image_parameter.require_image_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
             self._print_join_warnings({**stack.parameters, **requested})
+            announce_risks(
+                risks.describe_empty_values(stack.parameters, stack.parameters | requested), wait=False
+            )
             self.announce(risks.describe_risks(stack, requested))
             return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
         self.echo(
@@ -141,6 +144,7 @@ class StackChanger:
         self._run_preflight(requested, StackParameters())
         release_template.check_new_stack_settings(self.name, requested)
         self._print_join_warnings(requested)
+        announce_risks(risks.describe_empty_values(StackParameters(), requested), wait=False)
         url = upload()
         if stack:
             with report_if_interrupted(NOT_STARTED_NOTE):
@@ -173,6 +177,7 @@ class StackChanger:
         release_template.check_characters(requested)
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
+        announce_risks(risks.describe_empty_values(stack.parameters, StackParameters(requested)), wait=False)
         if not is_announced:
             self.announce(risks.describe_risks(stack, requested))
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)

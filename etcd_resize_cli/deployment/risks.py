@@ -13,6 +13,7 @@ from etcd_resize.model.versions import parse_minor_version
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.preview import find_replaced_member_numbers
+from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_rate
 from etcd_resize_cli.stack_parameters import StackParameters
 
 SMALLEST_REDUNDANT_SIZE = 3
@@ -20,6 +21,14 @@ SMALLEST_REDUNDANT_SIZE = 3
 DISCOVERY_HELP = "docs/guides/replacing.md#programs-that-ask-etcd-for-its-members"
 DOMAIN_HELP = "docs/guides/networks.md#change-the-domain"
 ZONE_HELP = "docs/guides/networks.md#move-the-names-to-another-hosted-zone"
+EFFECTS_OF_EMPTYING = {
+    "AlarmTopicArn": "the alarms notify nobody",
+    "SnapshotCopyBucket": "the snapshots are no longer copied to another region or account",
+    "SnapshotKeyArn": "new snapshots are no longer encrypted with that KMS key",
+    "SnapshotCopyKeyArn": "new copies of the snapshots are no longer encrypted with that KMS key",
+    "PermissionsBoundary": "no boundary limits the roles of the stack's functions",
+}
+"""What an update turns off if it empties one of the protective parameters that are empty by default."""
 
 
 def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
@@ -33,6 +42,17 @@ def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
     if after.etcd_version != before.etcd_version:
         yield from describe_upgrade_risk(stack, after.etcd_version)
     yield from _describe_dns_risk(stack, after)
+
+
+def describe_empty_values(before: StackParameters, values: StackParameters) -> Iterator[str]:
+    """Yield a description for each of the ``values`` that turns a protection off by being empty.
+
+    ``before`` holds the current parameters, and is empty for a new stack.
+    """
+    yield from (f"{finding}." for finding in check_snapshot_rate(values))
+    for name, effect in EFFECTS_OF_EMPTYING.items():
+        if before.get(name) and values.get(name) == "":
+            yield f"With an empty {name}, {effect}. Its value before this update is {before[name]}."
 
 
 def _describe_dns_risk(stack: Stack, after: StackParameters) -> Iterator[str]:

@@ -110,7 +110,8 @@ def observe_cluster(
     calls, which AWS throttles. ``get_failures`` returns the failures of the stack's last operation.
 
     With ``for_scripts``, a write through each member is timed. With ``is_informational``, no change depends on the
-    result, so the instances or the health report are left out if AWS fails to return them.
+    result, so the instances or the health report are left out if AWS fails to return them. Only then is the alarms'
+    topic checked, so that SNS never delays a repair.
     """
     health = HealthReport()
 
@@ -132,6 +133,9 @@ def observe_cluster(
             )
         )
         alarms_future = pool.submit(monitoring.list_firing_alarms, account, stack)
+        topic_future = (
+            pool.submit(monitoring.describe_alarm_topic, account, stack) if is_informational else None
+        )
         schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)
         role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
@@ -166,6 +170,7 @@ def observe_cluster(
         dns_changes=dns_changes,
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
+        alarm_topic=topic_future.result() if topic_future else monitoring.AlarmTopic(),
         recently_serving={member.id for report in reports for member in report.members if member.healthy},
         recorded_version=stack.outputs.get("EtcdVersion", ""),
         foreign_instances=[instance for instance in instances if not instance.is_own],

@@ -23,9 +23,10 @@ def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None
     The table has only the largest prefixes, and the JSON has all of them. Raise CommandError if snapshots or their
     checks are turned off.
     """
-    if "off" in (stack.parameters.snapshot_rate, stack.parameters.snapshot_check):
+    parameters = stack.parameters
+    if parameters.has_empty_snapshot_rate or "off" in (parameters.snapshot_rate, parameters.snapshot_check):
         raise CommandError(
-            "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off"
+            "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off or empty"
         )
     response = send_request(account, stack, ReportPrefixUsage())
     if "Prefixes" not in response:

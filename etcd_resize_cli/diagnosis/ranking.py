@@ -62,6 +62,8 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         return [dead_end] if dead_end.kind == "ca-expired" else [dead_end, *others]
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
     findings += stack.check_zone_tolerance(situation)
+    findings += stack.check_alarm_topic(situation)
+    findings += stack.check_snapshot_rate(situation.parameters)
     if quorum.explain_why_repair_should_wait(situation):
         # A missing rule can be the very cause that has to be removed first.
         causes = [*divergence.check_diverged_members(situation), *network.check_cluster_rules(situation)]

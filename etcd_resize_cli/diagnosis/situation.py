@@ -23,6 +23,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.slowness import Slowness, assess_slowness
 from etcd_resize.planning.health.startup import PendingStart, find_pending_start
+from etcd_resize_cli.cloud.monitoring import AlarmTopic
 from etcd_resize_cli.cloud.security_rules import Rule
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.stack_parameters import StackParameters
@@ -98,6 +99,8 @@ class Situation:
     """The stack's output ``EtcdVersion``, which a rollback can leave older than the version that the members run."""
     recently_serving: Collection[str] = ()
     """The IDs of the members that have served in any health report of this observation, which repeats a slow one."""
+    alarm_topic: AlarmTopic = field(default_factory=AlarmTopic)
+    """The SNS topic that the alarms notify."""
 
     def __post_init__(self) -> None:
         # Accept the status as a string, and the parameters as a plain mapping, too.

@@ -15,6 +15,7 @@ from etcd_resize_cli.diagnosis.actions import (
 )
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.stack_parameters import StackParameters
 
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
@@ -33,6 +34,8 @@ ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
 """The remedy and the actions for each alarm whose cause does not appear in the health report."""
 RECENT_SNAPSHOT_SECONDS = 300.0
 """A snapshot younger than this shows that the maintenance function is taking snapshots again."""
+AWS_MANAGED_SNS_KEY = "alias/aws/sns"
+"""The policy of this key cannot be changed, and does not let CloudWatch use it."""
 
 
 def check_tags_and_schedules(situation: Situation) -> Iterator[Finding]:
@@ -133,4 +136,43 @@ def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[
         needs_attention = bool(actions) or alarm == HEALTH_SILENT_ALARM
         yield Finding(
             "alarm", text, remedy, actions, Severity.WARNING if needs_attention else Severity.NOTICE
+        )
+
+
+def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
+    """Report each known reason why the alarms' notifications cannot be delivered."""
+    topic = situation.alarm_topic
+    for applies, cause, remedy in (
+        (topic.exists is False, "does not exist", "create it again, or set AlarmTopicArn to another topic"),
+        (
+            topic.kms_key.rpartition(":")[2] == AWS_MANAGED_SNS_KEY,
+            "is encrypted with the key aws/sns, which CloudWatch cannot use",
+            "turn its encryption off, or choose a customer managed key that cloudwatch.amazonaws.com may use",
+        ),
+        (
+            topic.has_confirmed_subscription is False,
+            "has no confirmed subscription",
+            "subscribe to it, and confirm the subscription",
+        ),
+    ):
+        if applies:
+            yield Finding(
+                "alarm",
+                f"the alarms notify nobody, because the topic {situation.parameters.alarm_topic_arn} {cause}",
+                f"{remedy}. Then send a test (docs/guides/production.md#checklist)",
+                severity=Severity.WARNING,
+            )
+
+
+def check_snapshot_rate(parameters: StackParameters) -> Iterator[Finding]:
+    """Report an empty ``SnapshotRate``, which usually comes from an unset variable.
+
+    It is the only parameter whose empty value turns off what its default turns on.
+    """
+    if parameters.has_empty_snapshot_rate:
+        yield Finding(
+            "snapshot",
+            "SnapshotRate is empty, which turns off the scheduled snapshots, and by default their alarm and check",
+            "deploy with 'SnapshotRate=rate(1 hour)', or with SnapshotRate=off if that is intended",
+            severity=Severity.WARNING,
         )

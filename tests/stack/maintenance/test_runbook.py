@@ -47,6 +47,7 @@ EXPECTED_OUTPUT = {
 }
 """Text that the commands of each section must print."""
 SECTIONS_TESTED_ELSEWHERE = {
+    "Checklist",
     "Lost quorum",
     "Snapshots",
     "Keys were deleted by mistake",
@@ -242,6 +243,35 @@ def test_status_names_each_check_that_it_skips_and_reports_nothing_as_deleted(
         "Skipped: cannot list the stack's bucket without the permission s3:ListBucket.",
     ):
         assert printed.err.splitlines().count(line) == 1
+
+
+def test_checklist_sends_a_test_message_to_the_alarm_topic(playground: Playground, desk: DocShell) -> None:
+    sns, sqs = playground.client("sns"), playground.client("sqs")
+    topic = sns.create_topic(Name="on-call")["TopicArn"]
+    desk.run_commands([f"etcd-resize deploy AlarmTopicArn={topic}"])
+    assert f"{topic} has no confirmed subscription" in desk.run_commands(["etcd-resize status"])
+    queue = sqs.create_queue(QueueName="pager")["QueueUrl"]
+    queue_arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"][
+        "QueueArn"
+    ]
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"Service": "sns.amazonaws.com"},
+        "Action": "sqs:SendMessage",
+    }
+    policy = json.dumps({"Statement": [statement | {"Resource": queue_arn}]})
+    sqs.set_queue_attributes(QueueUrl=queue, Attributes={"Policy": policy})
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue_arn)
+    assert topic not in desk.run_commands(["etcd-resize status"])
+
+    (send_test,) = read_sections()["Checklist"]
+    desk.run_commands(send_test)
+    (message,) = sqs.receive_message(QueueUrl=queue, WaitTimeSeconds=10)["Messages"]
+    assert "A test" in message["Body"]
+
+    # The playground does not evaluate the alarm, so it would not end by itself.
+    desk.run_commands(send_test, {"--state-value ALARM": "--state-value OK"})
+    assert "the alarms notify nobody" in desk.run_commands(["etcd-resize deploy AlarmTopicArn="])
 
 
 def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:

@@ -36,6 +36,7 @@ from tests.support.account.services.route53 import Route53Service
 from tests.support.account.services.s3 import S3Service
 from tests.support.account.services.secrets_manager import SecretsManagerService
 from tests.support.account.services.service_quotas import ServiceQuotasService
+from tests.support.account.services.sns import SnsService
 from tests.support.account.services.ssm import SsmService
 from tests.support.account.services.sts import StsService
 from tests.support.account.session import FakeSession
@@ -65,6 +66,7 @@ class FakeAccount:
         self.s3 = S3Service(region, self.clock)
         self.secretsmanager = SecretsManagerService()
         self.service_quotas = ServiceQuotasService()
+        self.sns = SnsService()
         self.ssm = SsmService()
         self.sts = StsService()
 

@@ -1,0 +1,130 @@
+"""Test that the command warns of alarms that reach nobody, and of empty values that turn a protection off."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.deployment.risks import describe_empty_values
+from etcd_resize_cli.stack_parameters import StackParameters
+from tests.support.account.clusters import add_cluster
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, build_error
+
+TOPIC = f"arn:aws:sns:{REGION}:{ACCOUNT_ID}:on-call"
+SUBSCRIBED = {"SubscriptionsConfirmed": "1"}
+UNUSED_OR_SET_BY_THE_STACK = {"AutomaticReplacement", "TlsGeneration"}
+
+
+def create_account(**parameters: str) -> FakeAccount:
+    account = FakeAccount()
+    add_cluster(account).parameters.update(parameters)
+    return account
+
+
+@pytest.mark.parametrize(
+    ("attributes", "causes"),
+    [
+        (None, ["does not exist"]),
+        (SUBSCRIBED | {"KmsMasterKeyId": "alias/aws/sns"}, ["aws/sns"]),
+        (SUBSCRIBED | {"KmsMasterKeyId": f"arn:aws:kms:{REGION}:{ACCOUNT_ID}:alias/aws/sns"}, ["aws/sns"]),
+        ({"SubscriptionsConfirmed": "0", "SubscriptionsPending": "1"}, ["no confirmed subscription"]),
+        ({"SubscriptionsConfirmed": "0", "KmsMasterKeyId": "alias/aws/sns"}, ["aws/sns", "no confirmed"]),
+        (SUBSCRIBED | {"KmsMasterKeyId": "alias/team/alias/aws/sns"}, []),
+        (SUBSCRIBED, []),
+        ({}, []),
+    ],
+)
+def test_undeliverable_alarms_are_a_warning(attributes: dict[str, str] | None, causes: list[str]) -> None:
+    account = create_account(AlarmTopicArn=TOPIC)
+    if attributes is not None:
+        account.sns.topics[TOPIC] = attributes
+    terminal = account.run("etcd-resize status --json")
+    document = json.loads(terminal.stdout)
+    assert (terminal.exit_status, document["next"], len(account.list_requests("get_topic_attributes"))) == (
+        0,
+        "",
+        1,
+    )
+    for cause, warning in zip(causes, document["warnings"], strict=True):
+        assert cause in warning
+        assert TOPIC in warning
+
+
+@pytest.mark.parametrize("denial", [ACCESS_DENIED, build_error("AuthorizationError", "not authorized", 403)])
+def test_status_prints_nothing_new_if_it_may_not_read_the_topic(denial: Exception) -> None:
+    account = create_account(AlarmTopicArn=TOPIC)
+    account.responses["get_topic_attributes"] = denial
+    assert account.run("etcd-resize status").output == create_account().run("etcd-resize status").output
+
+
+def test_outage_of_sns_leaves_the_topic_unknown() -> None:
+    account = create_account(AlarmTopicArn=TOPIC)
+    account.responses["get_topic_attributes"] = build_error("InternalError", "try again", 500)
+    terminal = account.run("etcd-resize status")
+    assert terminal.stdout.startswith("etcd is fine")
+    assert "cannot check the alarms' topic, so the result is unknown" in terminal.stderr
+
+
+@pytest.mark.parametrize(
+    ("rate", "command", "warns"),
+    [
+        ("rate(1 hour)", "deploy SnapshotRate=", True),
+        ("rate(1 hour)", "deploy SnapshotRate= --dry-run", True),
+        ("rate(1 hour)", "deploy --stack new SnapshotRate= --dry-run", True),
+        ("rate(1 hour)", "deploy SnapshotRate=off", False),
+        ("", "deploy ClusterSize=3", True),
+        ("", "status", True),
+        ("off", "status", False),
+    ],
+)
+def test_empty_snapshot_rate_is_a_warning(rate: str, command: str, *, warns: bool) -> None:
+    terminal = create_account(SnapshotRate=rate).run(f"etcd-resize {command}")
+    assert (terminal.exit_status, terminal.output.count("SnapshotRate is empty")) == (0, warns), (
+        terminal.output
+    )
+
+
+@pytest.mark.parametrize("choice", [0, 1])
+def test_each_advised_value_ends_the_warning(choice: int) -> None:
+    account = create_account(SnapshotRate="")
+    assignments = re.findall(r"with ('Snap[^']+'|Snap\S+)", account.run("etcd-resize status").stdout)
+    assert account.run(f"etcd-resize deploy {assignments[choice]}").exit_status == 0
+    assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
+
+
+def test_sizes_by_prefix_are_refused_with_an_empty_snapshot_rate() -> None:
+    assert "set SnapshotRate" in create_account(SnapshotRate="").run("etcd-resize status --by-prefix").stderr
+
+
+@pytest.mark.parametrize("option", ["", "--dry-run"])
+def test_deploy_names_the_value_that_it_empties(option: str) -> None:
+    account = create_account(SnapshotCopyBucket="copies")
+    terminal = account.run(f"etcd-resize deploy SnapshotCopyBucket= {option}")
+    assert terminal.exit_status == 0
+    assert re.search("Warning: With an empty SnapshotCopyBucket, .* is copies", terminal.stderr)
+
+
+@pytest.mark.parametrize(
+    "name", ["AlarmTopicArn", "SnapshotCopyBucket", "SnapshotKeyArn", "SnapshotCopyKeyArn"]
+)
+@pytest.mark.parametrize(("old", "new", "warns"), [("a", "", True), ("", "", False), ("a", "b", False)])
+def test_only_the_update_that_empties_a_value_is_warned_of(
+    name: str, old: str, new: str, *, warns: bool
+) -> None:
+    assert len([*describe_empty_values(StackParameters({name: old}), StackParameters({name: new}))]) == warns
+
+
+def test_each_parameter_that_can_be_empty_says_what_that_means_and_warns_unless_it_is_the_default() -> None:
+    for name, declaration in release_files.load_template()["Parameters"].items():
+        if (
+            declaration["Type"] in {"String", "CommaDelimitedList"}
+            and "" in declaration.get("AllowedValues", [""])
+            and re.fullmatch(declaration.get("AllowedPattern", ""), "") is not None
+        ):
+            warnings = [*describe_empty_values(StackParameters(), StackParameters({name: ""}))]
+            assert bool(warnings) == bool(declaration["Default"]), name
+            assert "empty" in declaration["Description"] or name in UNUSED_OR_SET_BY_THE_STACK, name
