@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -11,12 +12,14 @@ from botocore.exceptions import ReadTimeoutError
 from etcd_resize.errors import Retryable
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_connection, cluster_repair
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
+from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_problems, build_report
 from tests.support.fakes.recovery_steps import create_stack, get_instance, observe_cluster, open_operations
 from tests.support.fakes.situations import parse_situation
@@ -117,3 +120,20 @@ def test_only_a_read_is_sent_again_after_a_lost_response(account: FakeAccount, *
     with suppress(ReadTimeoutError, Retryable):
         gateway.remove(Member(2, "etcd-2", ())) if is_change else gateway.view()
     assert invoke.call_count == 1 if is_change else invoke.call_count > 1
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+def test_lock_blocks_the_transfer_of_the_leadership_only_while_there_is_a_quorum(*, has_quorum: bool) -> None:
+    world = create_stack(3)
+    planned = observe_cluster(world).assessment
+    planned = replace(planned, report=replace(planned.report, has_quorum=has_quorum))
+    world.bucket.write_restart_lock(STATE_PREFIX, RestartLock(world.clock.now + 100))
+    leader = world.etcd.leader
+    with (
+        open_operations(world) as operations,
+        pytest.raises(CommandError, match="is restarting or removing") if has_quorum else nullcontext(),
+    ):
+        cluster_repair._move_leadership_away(
+            operations.account, operations.stack, planned, planned.voters[1].id
+        )
+    assert (world.etcd.leader == leader) == has_quorum

@@ -360,3 +360,21 @@ def test_repair_stops_an_abandoned_instance_that_release_0_8_reports_as_a_split_
     ]
     repair(world)
     assert stopped == ["i-3"]
+
+
+def test_instance_that_is_left_running_gets_the_tag_that_permits_its_automatic_stop() -> None:
+    world = create_stack(3)
+    world.destroy(get_instance(world, 2))
+    lose_zone(world, 3)
+    account = DamagedCluster(world).account
+    account.run("etcd-resize repair --yes")
+    assert fencing.ABANDONED_TAG in account.ec2.instances[get_instance(world, 3)].tags
+
+
+def test_repair_of_an_interrupted_recovery_stops_a_silent_instance_that_may_run_the_old_cluster() -> None:
+    world = create_stack(3)
+    interrupt_restore(world, JOINING)
+    get_host(world, 3).is_firewalled = True
+    world.synchronize()
+    assert recover_without_replacements(world) == LostMembers(("etcd-3",))
+    assert not get_host(world, 3).is_powered

@@ -58,3 +58,15 @@ def test_instance_that_is_still_shutting_down_after_the_wait_is_reported(
     monkeypatch.setattr(instances.members, "list_terminating_instances", lambda *_: [*terminating])
     monkeypatch.setattr(instances, "poll_until", lambda *_: terminating.remove(WORKING))
     assert control.wait_for_terminations() == [HANGING]
+
+
+def test_recovery_waits_for_an_instance_that_is_shutting_down(
+    account: FakeAccount, control: InstanceControl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    terminated_at = account.clock.now + 20
+    monkeypatch.setattr(
+        instances.members,
+        "list_terminating_instances",
+        lambda *_: [WORKING] * (account.clock.now < terminated_at),
+    )
+    assert control.wait_for_terminations() == []

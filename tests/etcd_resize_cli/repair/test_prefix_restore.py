@@ -179,3 +179,13 @@ def test_failure_between_batches_says_how_to_continue(
     function.responses = [BEGUN, COMPARED, HALF_WRITTEN, failure]
     assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
     assert prefix_restore.RESUME_ADVICE in capsys.readouterr().err
+
+
+def test_no_key_is_written_unless_the_user_confirms(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    function.responses = [BEGUN, COMPARED]
+    monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
+    assert main([*RESTORE, "--prefix", "/a/"]) == 1
+    assert function.requests[-1]["action"] == "compare"
+    assert "nothing was changed" in capsys.readouterr().err

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import io
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from rich.console import Console
@@ -18,13 +19,14 @@ from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.report_parser import parse_report
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, confirmation, progress
+from etcd_resize_cli.repair import cluster_repair, confirmation, progress, rollback
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
@@ -576,3 +578,105 @@ def test_restore_of_data_with_users_says_twice_which_clients_to_restart() -> Non
         assert "The users could not be compared" in terminal.output
         recovery.replace_lost_members(lost_members)
     assert terminal.output.splitlines()[-1].startswith(advice)
+
+
+def script_replies(monkeypatch: pytest.MonkeyPatch, *replies: dict[str, Any]) -> list[RecoveryRequest]:
+    """Let the provider function send these replies, and return the list to which its requests are added."""
+    requests = list[RecoveryRequest]()
+
+    def send_next_reply(_: StackOperations, request: RecoveryRequest) -> RecoveryReply:
+        requests.append(request)
+        return request.deserialize_response(replies[len(requests) - 1])
+
+    monkeypatch.setattr(StackOperations, "send_recovery_request", send_next_reply)
+    return requests
+
+
+def continue_recovery(world: SimulatedStack, terminal: Terminal | None = None, **options: Any) -> LostMembers:
+    """Run the stage of a repair that follows the restarts."""
+    with open_operations(world, terminal) as operations:
+        return Recovery(operations, **options).recover_quorum(parse_report({"recovering": True}))
+
+
+@pytest.mark.parametrize(
+    ("has_snapshot", "refusal"), [(True, "--give-up etcd-1"), (False, "no usable snapshot")]
+)
+def test_release_0_5_does_not_fall_back_to_a_snapshot_beside_unknown_data(
+    monkeypatch: pytest.MonkeyPatch, refusal: str, *, has_snapshot: bool
+) -> None:
+    world = create_stack(1)
+    get_host(world, 1).is_disk_full = True
+    script_replies(monkeypatch, {}, {"NoData": world.bucket.snapshots[0] if has_snapshot else ""})
+    with pytest.raises(CommandError, match=refusal):
+        continue_recovery(world)
+
+
+def test_release_0_5_is_not_asked_to_revoke_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    script_replies(monkeypatch, {})
+    with pytest.raises(CommandError, match="cannot revoke leases"):
+        continue_recovery(create_stack(1), leases="revoke")
+
+
+@pytest.mark.parametrize(("is_damaged", "is_stopped"), [(False, True), (True, False)])
+def test_member_whose_data_is_unknown_is_stopped_before_a_rebuild(
+    monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool, is_stopped: bool
+) -> None:
+    """Joining the new cluster would discard data that may be intact."""
+    world = create_stack(3)
+    preview = RecoveryPreview(
+        sources=(RecoverySource("etcd-1", revision=5),),
+        unusable_members=(RecoverySource("etcd-2", problem="unreadable", is_damaged=is_damaged),),
+    )
+    script_replies(monkeypatch, {"Outlook": to_dict(preview)}, {"Replace": ""})
+    continue_recovery(world)
+    assert [get_host(world, number).is_powered for number in (1, 2, 3)] == [True, not is_stopped, True]
+
+
+@pytest.mark.parametrize("give_up", [(), ("etcd-1",)])
+def test_release_0_6_preview_keeps_the_readable_members_and_only_the_leases_of_the_chosen_one(
+    monkeypatch: pytest.MonkeyPatch, give_up: tuple[str, ...]
+) -> None:
+    sources = RecoverySource("etcd-1", revision=9, problem="no upload"), RecoverySource("etcd-2", revision=5)
+    outlook = to_dict(RecoveryPreview(LeaseSummary(kept=1), sources=sources))
+    del outlook["unusable_members"]
+    requests = script_replies(monkeypatch, {"Outlook": outlook}, {"Replace": ""})
+    continue_recovery(create_stack(3), give_up=give_up)
+    expected = (5, None) if give_up else (9, LeaseSummary(kept=1))
+    assert (requests[-1].min_revision, requests[-1].confirmed_summary) == expected
+
+
+def test_pause_of_patroni_is_not_promised_while_an_unread_member_may_have_the_newest_data(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    summary = LeaseSummary(
+        patroni_prefixes=("/pg/",), paused_prefixes=("/pg/",), is_patroni_list_complete=True
+    )
+    sources = RecoverySource("etcd-1", revision=9), RecoverySource("etcd-2")
+    preview = RecoveryPreview(summary, sources=sources, unusable_members=())
+    requests = script_replies(monkeypatch, {"Outlook": to_dict(preview)}, {"Replace": ""})
+    continue_recovery(create_stack(3))
+    assert not requests[-1].pause_patroni
+
+
+@pytest.mark.parametrize("legacy_members", [(), ("etcd-1",)])
+def test_restore_insists_on_the_last_snapshot_only_if_it_has_promised_one(
+    monkeypatch: pytest.MonkeyPatch, legacy_members: tuple[str, ...]
+) -> None:
+    world, preview = create_stack(1), RecoveryPreview(has_quorum=True, legacy_members=legacy_members)
+    replies = {"Outlook": to_dict(preview)}, {"Unfinished": "go on"}, {"Replace": ""}
+    requests = script_replies(monkeypatch, *replies)
+    restore_without_replacements(world)
+    assert [request.requires_final_snapshot for request in requests[1:]] == [not legacy_members] * 2
+
+
+@pytest.mark.parametrize("accepts", [True, False])
+def test_disabled_rollback_is_started_only_after_a_confirmation(
+    monkeypatch: pytest.MonkeyPatch, *, accepts: bool
+) -> None:
+    monkeypatch.setattr(rollback, "start_rollback", start_rollback := Mock())
+    with open_operations(create_stack(1), create_terminal(lambda _: accepts)) as operations:
+        operations.stack = replace(operations.stack, status=StackStatus.UPDATE_FAILED)
+        assert not operations.finish_rollback(needs_update=False)
+        with nullcontext() if accepts else pytest.raises(CommandError, match="nothing was changed"):
+            operations.finish_rollback(needs_update=True)
+    assert start_rollback.called == accepts

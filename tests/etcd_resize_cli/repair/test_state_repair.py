@@ -16,11 +16,13 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.model import log_keys
+from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment.release_template import get_parameter_types
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.ca_trust import CaTrust
 from etcd_resize_cli.repair.object_versions import (
     ObjectHistory,
     ObjectVersion,
@@ -257,3 +259,60 @@ def test_logs_of_members_are_outside_the_objects_that_a_repair_examines(
     assert StateBucket(account.connect(), stack).object_histories == {}
     key = log_keys.format_member_prefix(folder, cluster, f"{cluster}-1")
     assert not key.startswith(account.list_requests("list_object_versions")[-1]["Prefix"])
+
+
+@pytest.mark.parametrize(
+    ("name", "age_days", "is_other_deleted", "is_undeleted"),
+    [
+        ("20261201T120000Z-r1-etcd-1.db", 1, True, True),
+        ("20261201T120000Z-r1-etcd-1.db", 1, False, False),
+        ("20261201T120000Z-r1-etcd-1.db", 8, True, False),
+        ("last-20261201T120000Z-r1-etcd-1.db", 8, True, True),
+    ],
+    ids=["all deleted", "one deleted", "expired", "last snapshot"],
+)
+def test_snapshot_is_undeleted_only_if_all_are_deleted_and_it_has_not_expired(
+    account: FakeAccount, name: str, age_days: int, *, is_other_deleted: bool, is_undeleted: bool
+) -> None:
+    key, other_key = f"etcd/snapshots/{name}", "etcd/snapshots/other.db"
+    written_at = datetime.fromtimestamp(account.clock.now - age_days * 86400, UTC)
+    account.responses["list_object_versions"] = {
+        "Versions": [
+            {"Key": listed, "VersionId": "a", "LastModified": written_at} for listed in (key, other_key)
+        ],
+        "DeleteMarkers": [
+            {"Key": deleted, "VersionId": "b", "IsLatest": True}
+            for deleted in (key, *[other_key] * is_other_deleted)
+        ],
+    }
+    stack = Stack(
+        "etcd", "arn", "UPDATE_COMPLETE", {"SnapshotRetentionDays": "7"}, {"SnapshotsBucket": "bucket"}
+    )
+    bucket = StateBucket(account.connect(), stack)
+    assert bucket.should_undelete(bucket.object_histories[key]) == is_undeleted
+
+
+def test_undeletion_deletes_the_delete_markers_and_no_version(account: FakeAccount) -> None:
+    account.responses["delete_objects"] = {}
+    history = ObjectHistory(STATE_KEY, is_deleted=True, delete_markers=["c", "b"])
+    StateBucket(account.connect(), STACK).undelete_objects([history])
+    (request,) = account.list_requests("delete_objects")
+    assert request["Delete"]["Objects"] == [{"Key": STATE_KEY, "VersionId": marker} for marker in "cb"]
+
+
+def test_denied_write_is_not_mistaken_for_a_conflict() -> None:
+    stored_state, account = create_stored_state({STATE_KEY: ["new", "old"], SETTINGS_KEY: ["only"]})
+    (repair,) = stored_state.plan_repairs()
+    account.responses["put_object"] = ClientError({"Error": {"Code": "AccessDenied"}}, "PutObject")
+    with pytest.raises(ClientError, match="AccessDenied"):
+        repair.perform()
+
+
+@pytest.mark.parametrize(("trusted", "is_trusted"), [("AAAA", True), ("BBBB", False), ("", True)])
+def test_certificate_of_the_functions_is_distrusted_only_if_the_members_report_other_authorities(
+    trusted: str, *, is_trusted: bool
+) -> None:
+    pem = "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n"
+    objects = Mock(iter_json_versions=lambda _: [(None, {"authority": pem.format("AAAA")})])
+    cluster = Mock(instance_statuses={"etcd-1": InstanceStatus(authorities=trusted and pem.format(trusted))})
+    assert CaTrust(STACK, objects, cluster).is_function_certificate_trusted() == is_trusted

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
+from etcd_resize.errors import Refused
 from etcd_resize.instance.agent import REVISION_BUMP
-from etcd_resize.model.instance_status import READY, InstanceStatus, StagingResult, UploadResult
+from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Refuse, Step
 from etcd_resize.model.records import (
@@ -31,7 +32,7 @@ from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.recovery import fencing, phases, sources
+from etcd_resize.planning.recovery import fencing, phases, plans, sources, staging
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import indicates_damaged_data
@@ -507,3 +508,71 @@ def test_bootstrap_does_not_continue_beside_an_old_cluster_whose_agents_are_sile
     state = replace(state, recovery=replace(state.recovery, last_heartbeat=1.0))
     observation = observe(RUNNING, InstanceStatus(), InstanceStatus(), cluster_id=cluster_id)
     assert phases.should_continue_bootstrap(state, observation, REPAIR) == continues
+
+
+@pytest.mark.parametrize(
+    ("phase", "run_id", "is_continued"),
+    [(BOOTSTRAPPING, "run", True), (BOOTSTRAPPING, "another run", False), (STOPPED, "run", False)],
+)
+def test_only_the_same_run_continues_after_the_choice_of_the_first_member(
+    states: dict[str, State], phase: str, run_id: str, *, is_continued: bool
+) -> None:
+    state = replace(states[phase], recovery=replace(states[phase].recovery, last_heartbeat=1.0))
+    assert phases.is_continuation(state, replace(REPAIR, run_id=run_id)) == is_continued
+
+
+def test_bootstrap_does_not_continue_after_its_phase(states: dict[str, State]) -> None:
+    state = replace(states[JOINING], recovery=replace(states[JOINING].recovery, last_heartbeat=1.0))
+    assert not phases.should_continue_bootstrap(state, observe(RUNNING, AT_REST, AT_REST), REPAIR)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "has_quorum"), [("serving serving serving", True), ("serving slow serving", False)]
+)
+def test_unreachable_instance_is_dispensable_only_beside_a_healthy_majority(
+    conditions: str, *, has_quorum: bool
+) -> None:
+    survivors = observe(RUNNING, RUNNING, InstanceStatus()).survivors
+    assert plans.has_quorum_without_unreachable(build_view(conditions), survivors) == has_quorum
+
+
+def test_member_counts_as_running_if_either_its_agent_or_its_etcd_responds() -> None:
+    survivors = observe(RUNNING, InstanceStatus(), InstanceStatus()).survivors
+    assert plans.find_running_members(build_view("unseen leaderless unseen"), survivors) == [*MEMBERS[:2]]
+
+
+@pytest.mark.parametrize(
+    ("phase", "status", "is_refused"),
+    [(IDLE, STEADY, True), (STOPPING, STEADY, False), (IDLE, replace(STEADY, joined=False), False)],
+    ids=["intact", "unfinished recovery", "without data"],
+)
+def test_running_majority_blocks_a_rebuild_only_with_data_and_outside_of_a_recovery(
+    states: dict[str, State], phase: str, status: InstanceStatus, *, is_refused: bool
+) -> None:
+    survivors = observe(status, status, status).survivors
+    assert bool(sources.find_intact_majority_error(states[phase], None, survivors, ())) == is_refused
+
+
+def test_first_cluster_is_the_current_one_before_its_id_is_stored() -> None:
+    assert sources.is_current_cluster(State(members=MEMBERS), build_view("serving serving serving"))
+
+
+def test_agent_without_a_usable_answer_is_not_taken_for_a_full_disk() -> None:
+    unknown = InstanceStatus(UNKNOWN)
+    sources.check_some_disk_has_room(observe(unknown, unknown, unknown).survivors, ())
+    full = replace(RUNNING, disk_free_bytes=0)
+    with pytest.raises(Refused, match="the disks of etcd-1 are full"):
+        sources.check_some_disk_has_room(observe(full, unknown, unknown).survivors, ())
+
+
+@pytest.mark.parametrize(("missing_bytes", "is_staged"), [(0, True), (1, False)])
+def test_staging_leaves_room_for_the_running_member(missing_bytes: int, *, is_staged: bool) -> None:
+    """The disk must hold the download, the new data, a full database and the logs."""
+    snapshot = RestoreSnapshot("s3://bucket/a.db", "0" * 64, 10**8)
+    free_bytes = 2 * snapshot.size + MEMBERS[1].quota + staging.FREE_SPACE_MARGIN_BYTES - missing_bytes
+    status = replace(RUNNING, staging=StagingResult(), disk_free_bytes=free_bytes)
+    survivors = observe(status, status, status).survivors
+    state, view = State(cluster_id=OLD_CLUSTER_ID, members=MEMBERS), build_view("serving serving serving")
+    assert (
+        bool(staging.choose_staging_member(state, view, survivors, snapshot, StagingProgress())) == is_staged
+    )

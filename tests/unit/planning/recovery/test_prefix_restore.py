@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_resize.errors import Retryable
-from etcd_resize.model.key_values import GuardedWrite, deserialize_writes, group_writes, serialize_writes
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.key_values import (
+    GuardedWrite,
+    LiveKey,
+    deserialize_writes,
+    group_writes,
+    serialize_writes,
+)
 from etcd_resize.model.membership import (
     Alarm,
     ClusterView,
@@ -85,3 +92,76 @@ def test_batches_keep_their_limits_and_lose_no_write(writes: list[GuardedWrite])
     assert [write for group in groups for write in deserialize_writes(serialize_writes(group))] == writes
     assert all(len(group) <= 3 for group in groups)
     assert all(len(group) == 1 or sum(write.size for write in group) <= 20 for group in groups)
+
+
+RULES = prefix_restore.RestoreRules(
+    overwrite=False, start_revision=10, max_request_bytes=1000, patroni_prefixes={b"/service/orders/"}
+)
+DIFFERENT = LiveKey("0" * 64, mod_revision=10, lease=0)
+
+
+@pytest.mark.parametrize(
+    ("key", "lease", "live", "category"),
+    [
+        (b"/etcd-resize/health", 0, None, "reserved"),
+        (b"/service/orders/members/a", 0, None, "patroni"),
+        (b"/a", 7, None, "leased"),
+        (b"/a", 0, DIFFERENT._replace(lease=7), "leased"),
+        (b"/a", 0, DIFFERENT._replace(sha256=hashlib.sha256(b"value").hexdigest()), "equal"),
+        (b"/a", 0, DIFFERENT._replace(mod_revision=11), "changed"),
+        (b"/" + b"a" * 1000, 0, None, "too-large"),
+    ],
+    ids=["reserved", "patroni", "leased", "leased in the cluster", "equal", "changed", "too large"],
+)
+def test_key_is_not_written_even_with_overwrite(
+    key: bytes, lease: int, live: LiveKey | None, category: str
+) -> None:
+    assert replace(RULES, overwrite=True).plan_key(key, b"value", lease, live) == (category, None)
+
+
+def test_existing_key_is_written_only_with_overwrite_and_each_write_is_guarded_by_its_revision() -> None:
+    assert RULES.plan_key(b"/a", b"value", 0, None) == ("missing", GuardedWrite(b"/a", b"value", 0))
+    assert RULES.plan_key(b"/a", b"value", 0, DIFFERENT) == ("different", None)
+    overwriting = replace(RULES, overwrite=True)
+    assert overwriting.plan_key(b"/a", b"value", 0, DIFFERENT) == (
+        "different",
+        GuardedWrite(b"/a", b"value", 10),
+    )
+
+
+def test_patroni_cluster_is_recognized_by_the_values_of_both_marker_keys() -> None:
+    values = {
+        b"/service/orders/initialize": b"7000000001",
+        b"/service/orders/config": b"{}",
+        b"/other/initialize": b"yes",
+        b"/other/config": b"{}",
+        b"/half/initialize": b"7000000002",
+    }
+    assert prefix_restore.find_patroni_prefixes(values, values.get) == {b"/service/orders/"}
+
+
+def test_markers_of_patroni_are_looked_up_around_both_ends_of_a_range() -> None:
+    markers = prefix_restore.list_boundary_patroni_markers([b"a/1", b"b/1", b"c/1"])
+    assert markers == [b"a/initialize", b"a/config", b"c/initialize", b"c/config"]
+
+
+def test_plan_for_another_cluster_is_refused() -> None:
+    prefix_restore.check_same_cluster(7, 7)
+    with pytest.raises(Refused, match="restored or repaired"):
+        prefix_restore.check_same_cluster(8, 7)
+
+
+@pytest.mark.parametrize("value_bytes", [100, 3000, 10**6])
+def test_estimated_growth_covers_at_least_the_keys_and_values(value_bytes: int) -> None:
+    assert prefix_restore.estimate_growth([GuardedWrite(b"k" * 50, bytes(value_bytes), 0)]) > 50 + value_bytes
+
+
+@pytest.mark.parametrize(("growths", "fits"), [((200, 10, 10), False), ((10, 200, 200), True)])
+def test_only_the_next_batch_must_fit_without_the_free_pages(growths: tuple[int, ...], *, fits: bool) -> None:
+    batches = [Batch("", 1, growth) for growth in growths]
+    assert (prefix_restore.find_write_obstacle(build_view(800, 100), batches, {}, 1000) is None) == fits
+
+
+@pytest.mark.parametrize(("prefix", "end"), [(b"/a/", b"/a0"), (b"a\xff", b"b"), (b"\xff", b"\0")])
+def test_range_ends_right_after_the_keys_of_its_prefix(prefix: bytes, end: bytes) -> None:
+    assert prefix_restore.compute_range_end(prefix) == end

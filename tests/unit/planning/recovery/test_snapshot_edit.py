@@ -172,3 +172,43 @@ def test_pause_record_of_an_earlier_recovery_is_deleted_before_it_is_written_aga
     handling = PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7000000001", "{}"),))
     edit = plan_snapshot_edit({}, [(record, b"", 0)], "auto", handling)
     assert (edit.deletions, edit.puts[record]) == ((record,), b"")
+
+
+def test_policy_keep_revokes_no_lease_whatever_its_ttl() -> None:
+    assert plan_snapshot_edit({LOCK: 0}, [], "keep", PAUSE).revoked_leases == frozenset()
+
+
+def test_patroni_cluster_that_was_deleted_before_the_snapshot_is_not_created_again() -> None:
+    markers = {b"/service/orders/initialize": b"7000000001", b"/service/orders/config": b"{}"}
+    changes = [*((key, value, 0) for key, value in markers.items()), *((key, None, 0) for key in markers)]
+    edit = plan_snapshot_edit({}, changes, "auto", PAUSE)
+    assert (edit.summary.patroni_prefixes, edit.puts) == ((), {})
+
+
+def test_keys_of_another_application_are_not_mistaken_for_patroni() -> None:
+    changes = [(b"/app/leader", b"", 0), (b"/app/config", b"{}", 0)]
+    assert plan_snapshot_edit({}, changes, "auto", PAUSE).summary.patroni_prefixes == ()
+
+
+def test_live_cluster_that_cannot_be_paused_is_still_named() -> None:
+    handling = PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7000000001", "damaged"),))
+    summary = plan_snapshot_edit({}, [], "auto", handling).summary
+    assert (summary.patroni_prefixes, summary.paused_prefixes) == ((ORDERS,), ())
+
+
+@pytest.mark.parametrize(("value", "seconds"), [(b"1795000000", 1795000000), (b"9" * 20, 0), (b"text", 0)])
+def test_last_health_report_dates_the_data_only_with_a_plausible_time(value: bytes, seconds: int) -> None:
+    changes = [(snapshot_edit.HEALTH_KEY.encode(), value, 0)]
+    assert plan_snapshot_edit({}, changes, "auto", PAUSE).summary.last_report_time == seconds
+
+
+def test_keys_of_a_revoked_lease_are_deleted_even_if_no_summary_is_requested(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    data = build_snapshot()
+    monkeypatch.setattr(snapshot_file, "read_lease_ttls", lambda _: {LOCK: 10})
+    monkeypatch.setattr(snapshot_file, "iter_key_changes", lambda _: [(b"/lock", b"x", LOCK)])
+    edit = read_and_plan_snapshot_edit(
+        lambda at, size: data[at : at + size], len(data), "auto", PAUSE, summarize=False
+    )
+    assert edit.deletions == (b"/lock",)
