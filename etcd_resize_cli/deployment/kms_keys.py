@@ -33,7 +33,12 @@ def check_new_keys(
         yield from filter(None, [describe_key_in_upgrade(values)])
     for name in KEY_PARAMETERS:
         key = values.get(name, "")
-        if key != before.get(name) and re.fullmatch(KEY_ARN_PATTERN, key):
+        # A key that AWS manages can be used only in its own account.
+        if (
+            key != before.get(name)
+            and re.fullmatch(KEY_ARN_PATTERN, key)
+            and _is_in_account(key, account.account_id)
+        ):
             with denials.skip_on_error("check the KMS key", warn_if_denied=False):
                 metadata = account.client("kms", key.split(":")[3]).describe_key(KeyId=key)["KeyMetadata"]
                 if metadata.get("KeyManager") == "AWS":
@@ -49,12 +54,16 @@ def require_role_allows_keys(account: Account, role: ServiceRole, changed: Mappi
     if role.revision >= FIRST_ROLE_REVISION_FOR_ALL_KEYS or not role.has_generated_boundary:
         return
     for name, key, is_in_stack_bucket in _list_needed_keys(account, role, StackParameters(changed)):
-        is_allowed = is_in_stack_bucket if role.prefix else f":{role.reach.account_id}:key/" in key
+        is_allowed = is_in_stack_bucket if role.prefix else _is_in_account(key, role.reach.account_id)
         if key and not is_allowed:
             raise CommandError(
                 f"the role {role.name} is too old for the KMS key that {name} needs: run {ROLE_COMMAND}",
                 command=ROLE_COMMAND,
             )
+
+
+def _is_in_account(key: str, account_id: str) -> bool:
+    return f":{account_id}:key/" in key
 
 
 def _list_needed_keys(

@@ -97,9 +97,7 @@ def _find_key_error(name: str, bucket: str = "") -> Any:
     if bucket and region != (find_bucket(bucket).get("region") or internals.get_region()):
         return error("KMS.NotFoundException", f"Invalid arn {region}", 400)
     if key.get("KeySpec", "SYMMETRIC_DEFAULT") != "SYMMETRIC_DEFAULT":
-        return error(
-            "KMS.InvalidKeyUsageException", "You cannot generate a data key with an asymmetric CMK", 400
-        )
+        return error("KMS.InvalidKeyUsageException", f"{key['Arn']} is no symmetric encryption key.", 400)
     code, state = KMS_ERRORS_BY_KEY_STATE.get(key["KeyState"], ("", ""))
     return error(code, f"{key['Arn']} is {state}.", 400) if code and "_left" not in key else None
 

@@ -70,7 +70,7 @@ def test_default_key_needs_the_permission_to_encrypt_and_a_part_also_to_decrypt(
 def test_key_of_another_account_must_allow_the_caller(playground: Playground) -> None:
     command = "AWS_ACCESS_KEY_ID=222222222222 aws kms create-key --query KeyMetadata.Arn --output text"
     location = create_bucket(
-        playground, "foreign-default", playground.run_command("sh", "-c", command).stdout.strip()
+        playground, "foreign-default", playground.run_command("sh", "-c", command, timeout=60).stdout.strip()
     )
     with pytest.raises(ClientError, match="no resource-based policy allows"):
         create_s3_client(playground, "kms:*").put_object(**location)

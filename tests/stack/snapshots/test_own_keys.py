@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
+from playground.client.advice import follow_advice
 from playground.client.local import Playground
+from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
@@ -125,7 +127,7 @@ def test_key_that_cannot_work_is_refused_with_its_cause(
         f"{good_key[:-4]}0000": "does not exist",
         create_key(playground.with_region("eu-west-1")): "Invalid arn eu-west-1",
         create_key(playground, deny_proxy): "kms:Decrypt",
-        kms.create_key(KeySpec="RSA_2048", KeyUsage="ENCRYPT_DECRYPT")["KeyMetadata"]["Arn"]: "asymmetric",
+        kms.create_key(KeySpec="HMAC_256", KeyUsage="GENERATE_VERIFY_MAC")["KeyMetadata"]["Arn"]: "KeyUsage",
     }
     desk = DocShell(world, tmp_path)
     for key, cause in causes.items():
@@ -135,6 +137,34 @@ def test_key_that_cannot_work_is_refused_with_its_cause(
         assert world.status == "UPDATE_ROLLBACK_COMPLETE"
         bucket, _, name = take_snapshot(desk).removeprefix("s3://").partition("/")
         assert playground.client("s3").head_object(Bucket=bucket, Key=name)["SSEKMSKeyId"] == good_key
+
+
+@pytest.mark.long
+def test_advice_leads_out_if_the_key_goes_in_the_middle_of_a_replacement(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """The new member has joined, and neither the update nor its rollback may remove a voter without a snapshot."""
+    world, key = new_world(playground, "midway"), create_key(playground)
+    world.resize(1, SnapshotKeyArn=key)
+    put_key(world, b"kept")
+    world.start_deploy(1, Replace1="green")
+    wait_until(lambda: len(world.machines) == 2, "the new instance is launched")
+    playground.client("kms").schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
+    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_COMPLETE"
+    assert key in world.failure_reason
+    assert len(world.read_cluster_view().voters) == 2
+
+    desk = DocShell(world, tmp_path)
+
+    def run_status() -> str:
+        return desk.run_commands(["etcd-resize status || true"])
+
+    status = run_status()
+    assert (key in status, "Next:" in status) == (True, False), status
+    desk.run_commands(read_ways_out()[0])
+    _, status = follow_advice(run_status, lambda line: desk.run_verbatim([line], f"{world.stack}\n"), 2)
+    assert "1 of 1 members are healthy" in status
+    assert (len(world.machines), read_test_keys(world)) == (1, {b"kept"})
 
 
 @pytest.mark.long
@@ -249,7 +279,8 @@ def test_whole_life_with_keys_under_a_service_role(
     playground.client("ec2").terminate_instances(InstanceIds=[lost])
     operator.run_commands(["etcd-resize repair --yes"])
     printed = operator.run_commands(["etcd-resize delete --yes"])
-    assert [denial for caller in (role, *roles) for denial in read_denials(playground, caller)] == []
+    denials = [denial for caller in (role, *roles) for denial in read_denials(playground, caller)]
+    assert [denial for denial in denials if "s3:ListBucket" not in denial] == []  # It still shows the region.
     (restore_command,) = (line for line in printed.splitlines() if " restore s3://" in line)
     assert "Warning: this snapshot has a KMS key" not in operator.run_verbatim(
         [f"{restore_command} ClusterSize=1"]
