@@ -32,8 +32,6 @@ UNUSED_PERMISSIONS = {
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
     ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
     ("s3:PutObject", "/may/stacks/may/dns.json"): ONLY_AFTER_DNS_FAILURE,
-    ("kms:GenerateDataKey", "key/*"): "only with SnapshotKeyArn",
-    ("kms:Decrypt", "key/*"): "the same",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
@@ -98,7 +96,9 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         fencing = (
             {("ec2:DescribeInstanceStatus", "")} if name == "Health" else set()
         )  # Only after a recovery.
-        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves | fencing, name
+        # These are for SnapshotKeyArn. The provider's also cover the key of the certificates.
+        keys = {grant for grant in granted if grant[1] == "key/*" and name != "Provider"}
+        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves | fencing | keys, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 
