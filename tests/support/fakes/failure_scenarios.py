@@ -274,6 +274,12 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[Any], object], str]] = {
         ),
         "",
     ),
+    "leaked watches": (
+        lambda world: world.etcd.metrics.update(
+            {world.etcd.members[1].id: {"client_load": ClientLoad(20_000, watch_streams=20_000)}}
+        ),
+        "",
+    ),
     "corrupt": (raise_corrupt_alarm, "etcd-resize repair"),
     "all corrupt": (
         raise_cluster_wide_corrupt_alarm,
