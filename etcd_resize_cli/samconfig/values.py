@@ -19,7 +19,8 @@ _VALUE = r"""(?P<value>"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?P<unquoted>(?:\\.|[
 _SHORT_FORM_PATTERN = re.compile(rf"\s* {_NAME}={_VALUE}")
 """One ``Name=Value``. Only a space separates it from the previous one, and a line break does not."""
 _LONG_FORM_PATTERN = re.compile(rf"\s+ParameterKey={_NAME},ParameterValue={_VALUE}")
-_LONG_FORM_START_PATTERN = re.compile(r"ParameterKey=(\S+?),ParameterValue=")
+_LONG_FORM_START_PATTERN = re.compile(r"(?<!\S)(?>\S*?ParameterKey=)\S+?,ParameterValue=")
+"""Only the first key of each word is tried, so that a search takes linear time."""
 _NUMBER_OR_TIME_PATTERN = re.compile(
     r"[-+]?(?:[\d_]*+\.?[\d_]*+(?:e[-+]?\d+)?|0[box][\da-f_]+|\.?inf|\.?nan)|\d{4}-\d\d?-\d\d?[t\s].*",
     re.IGNORECASE,
