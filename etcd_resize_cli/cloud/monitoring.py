@@ -3,22 +3,12 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 
 from etcd_resize.aws import paginate
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.stacks import Stack
-
-
-@dataclass(frozen=True)
-class AlarmTopic:
-    """What SNS reports about the topic that the alarms notify. None means unknown."""
-
-    exists: bool | None = None
-    kms_key: str = ""
-    """The ID, the alias or the ARN of the key that encrypts the topic, or empty if none is known."""
-    has_confirmed_subscription: bool | None = None
 
 
 def describe_alarm_topic(account: Account, stack: Stack) -> AlarmTopic:

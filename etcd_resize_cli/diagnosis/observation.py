@@ -27,6 +27,7 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize_cli.cloud import denials, dns_records, job_logs, monitoring, resource_inventory
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.invocations import fetch_health_report
 from etcd_resize_cli.cloud.snapshots import list_snapshots
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
@@ -170,7 +171,7 @@ def observe_cluster(
         dns_changes=dns_changes,
         missing_rules=inventory.missing_rules,
         outdated_role=role_future.result(),
-        alarm_topic=topic_future.result() if topic_future else monitoring.AlarmTopic(),
+        alarm_topic=topic_future.result() if topic_future else AlarmTopic(),
         recently_serving={member.id for report in reports for member in report.members if member.healthy},
         recorded_version=stack.outputs.get("EtcdVersion", ""),
         foreign_instances=[instance for instance in instances if not instance.is_own],

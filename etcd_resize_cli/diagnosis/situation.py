@@ -23,7 +23,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.slowness import Slowness, assess_slowness
 from etcd_resize.planning.health.startup import PendingStart, find_pending_start
-from etcd_resize_cli.cloud.monitoring import AlarmTopic
+from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.security_rules import Rule
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.stack_parameters import StackParameters
