@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
+from etcd_resize_cli.repair.revival import REJOIN_TIMEOUT_SECONDS
+from etcd_resize_cli.restart.starting import BOOT_TIMEOUT_SECONDS
 from tests.support.account.services import Document
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
@@ -46,9 +48,16 @@ def create_hidden_stack(size: int, durations: Durations = SLOW) -> SimulatedStac
 
 
 def record_stops(
-    world: SimulatedStack, arguments: str, after_stop: Callable[[Host], None] = lambda _: None
+    world: SimulatedStack,
+    arguments: str,
+    after_stop: Callable[[Host], None] = lambda _: None,
+    *,
+    is_precise: bool = False,
 ) -> tuple[list[Stop], Terminal]:
-    """Run a subcommand, and return the stops that it has requested."""
+    """Run a subcommand, and return the stops that it has requested.
+
+    With ``is_precise``, the command polls as often as it would in reality, which makes a long wait slow.
+    """
     world.synchronize()
     account, started_at, stops = SimulatedCluster(world).account, world.clock.now, list[Stop]()
 
@@ -58,6 +67,8 @@ def record_stops(
             after_stop(host)
 
     account.before_call = record_stop
+    if is_precise:
+        account.command_clock.backoff_factor = 0
     return stops, account.run(f"etcd-resize {arguments}")
 
 
@@ -125,20 +136,60 @@ def test_next_restart_is_not_delayed_if_there_can_be_no_quorum_during_the_start(
     assert second.seconds - first.seconds < ALLOWANCE_SECONDS / 2
 
 
-@pytest.mark.parametrize("terminated", [(3,), (2, 3)])
-def test_wait_ends_on_evidence_that_there_is_no_quorum(terminated: tuple[int, ...]) -> None:
-    world = create_hidden_stack(3)
-    evidence_at = world.clock.now + 400
+@pytest.mark.parametrize(("terminated", "max_delay"), [((4, 5), 70), ((3, 4, 5), 10)])
+def test_wait_ends_on_evidence_that_there_is_no_quorum(terminated: tuple[int, ...], max_delay: int) -> None:
+    """With two members gone, there can be a quorum only after the start. With three, there can be none."""
+    world = create_hidden_stack(5)
+    evidence_at = world.clock.now + 200
 
     def terminate_instances() -> None:
         if world.clock.now >= evidence_at:
             for number in terminated:
                 world.destroy(get_instance(world, number))
 
+    def interrupt_second_stop(host: Host) -> None:
+        if host.name == "etcd-2":
+            raise KeyboardInterrupt
+
     world.clock.ticks.append(terminate_instances)
+    (_, second), _ = record_stops(world, "repair --yes", interrupt_second_stop, is_precise=True)
+    assert 200 <= second.seconds < 200 + max_delay
+
+
+def test_instance_gets_time_to_boot_and_to_rejoin_even_with_little_data() -> None:
+    world = create_hidden_stack(2, Durations(database_bytes=10**6))
+    (first, second), _ = record_stops(world, "repair --yes", is_precise=True)
+    assert second.seconds - first.seconds >= BOOT_TIMEOUT_SECONDS + REJOIN_TIMEOUT_SECONDS
+
+
+def test_repair_does_not_wait_for_a_member_that_ec2_could_not_restart() -> None:
+    world = create_hidden_stack(3)
+    get_host(world, 1).is_in_failed_zone = True
     _, terminal = record_stops(world, "repair --yes")
-    waits = [int(seconds) for seconds in re.findall(r"Waiting for up to (\d+) s", terminal.output)]
-    assert min(waits) > ALLOWANCE_SECONDS / 2
+    assert re.findall(r"starting: (\S+)\.", terminal.output)[0] == "etcd-2"
+
+
+def test_no_rebuild_begins_while_a_restarted_etcd_in_a_container_may_be_starting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The unit of such an etcd is active at once, so only the restart shows that it is starting."""
+    world = create_slow_stack(1, SLOW)
+    cluster_id, build_status = world.etcd.cluster_id, world._build_status
+    monkeypatch.setattr(
+        world, "_build_status", lambda identity: replace(build_status(identity), unit_state="active")
+    )
+    world.set_power(get_instance(world, 1), is_powered=False)
+    repair(world)
+    assert world.etcd.cluster_id == cluster_id
+
+
+def test_repair_waits_for_a_member_that_is_still_starting_after_the_quorum_has_returned() -> None:
+    world = create_slow_stack(3, SLOW)
+    world.set_power(get_instance(world, 1), is_powered=True)
+    world.clock.sleep(600)
+    world.set_power(get_instance(world, 2), is_powered=True)
+    repair(world)
+    assert len(world.list_serving_hosts()) == 3
 
 
 def test_repair_does_not_wait_for_a_hidden_member_that_the_user_gives_up() -> None:

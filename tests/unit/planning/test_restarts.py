@@ -11,6 +11,7 @@ import pytest
 from etcd_resize.model.instance_status import DATABASE_FILE
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.report import StoredMember
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.restarts import (
@@ -211,3 +212,17 @@ def test_restart_without_a_wait_is_advised_only_if_it_would_be_accepted(
     assessment = assess_cluster(parse_report({"state": "unavailable"}), instances)
     advice = describe_restart_without_wait(assessment, assessment.members[1])
     assert advice.endswith("etcd-resize restart etcd-2") == is_advised
+
+
+@pytest.mark.parametrize(("down", "expected"), [((3,), ["etcd-3"]), ((2, 3), ["etcd-2", "etcd-3", "etcd-4"])])
+def test_repair_does_not_start_a_member_that_a_working_cluster_has_removed(
+    down: Collection[int], expected: list[str]
+) -> None:
+    """Its data could form a second cluster. Without a quorum, the list of members may be outdated."""
+    instances = [
+        MemberInstance(f"etcd-{n}", f"10.0.0.{n}", f"i-{n}", "stopped" if n in {*down, 4} else "running")
+        for n in (1, 2, 3, 4)
+    ]
+    stored = tuple(StoredMember(instance.member, instance.address, instance.id) for instance in instances)
+    report = replace(parse_report(build_report(3, down=down)), managed=stored)
+    assert [member.name for member in plan_revival(assess_cluster(report, instances), ()).members] == expected

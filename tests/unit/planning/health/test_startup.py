@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.instance_status import READY, SIGNED_PROTOCOL, InstanceStatus
+from etcd_resize.model.instance_status import READY, RESTORING_PREFIX, SIGNED_PROTOCOL, InstanceStatus
 from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize.planning.health import startup
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
@@ -142,3 +142,21 @@ def test_answers_of_etcd_show_whether_a_start_delays_a_stop(
     )
     assessment = assess_cluster(HealthReport(members=members, snapshot_size=GIB))
     assert bool(startup.find_start_beside_unseen_quorum(assessment, {"etcd-1": 10})) == is_awaited
+
+
+@pytest.mark.parametrize(
+    ("status", "data_bytes", "seconds_left"),
+    [
+        (LOADING, GIB, 140),
+        (replace(LOADING, etcd_uptime_seconds=240), GIB, None),
+        (replace(LOADING, etcd_uptime_seconds=1), GIB // 10, None),
+        (FAULTY["fatal error"], GIB, None),
+        (replace(LOADING, stopped=True, last_message=RESTORING_PREFIX), GIB, None),
+    ],
+    ids=["loading", "allowance used up", "little data", "fault", "stopped while unpacking"],
+)
+def test_first_member_is_awaited_only_while_its_data_explains_the_delay(
+    status: InstanceStatus, data_bytes: int, seconds_left: int | None
+) -> None:
+    wait = startup.plan_wait_for_first_member("etcd-1", status, data_bytes)
+    assert (wait and wait.timeout) == seconds_left
