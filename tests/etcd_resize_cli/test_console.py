@@ -28,6 +28,6 @@ def test_spinner_shows_text_literally(text: str) -> None:
 
 def test_no_module_creates_its_own_console() -> None:
     modules = (ROOT / "etcd_resize_cli").rglob("*.py")
-    assert [
-        path.name for path in modules if re.search(r"\bConsole\(", path.read_text(encoding="utf-8"))
-    ] == []
+    assert [path.name for path in modules if re.search(r"\bConsole\(", path.read_text(encoding="utf-8"))] == [
+        "page_layout.py"
+    ], "only the manual's own pages may be rendered with markup"

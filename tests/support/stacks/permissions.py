@@ -104,7 +104,11 @@ class Role:
                 KeyId=physical["CertificatesKey"], PolicyName="default"
             )["Policy"]
             arn = iam.get_role(RoleName=role)["Role"]["Arn"]
-            by_iam = [statement for statement in statements if statement["Action"] == "kms:Decrypt"]
+            by_iam = [
+                statement
+                for statement in statements
+                if statement["Action"] == "kms:Decrypt" and not statement["Resource"].endswith(":key/*")
+            ]
             # The key's policy can delegate the decision to IAM.
             account = arn.replace(f":role/{role}", ":root")
             statements = [statement for statement in statements if statement not in by_iam] + [
