@@ -527,7 +527,8 @@ def test_bootstrap_does_not_continue_after_its_phase(states: dict[str, State]) -
 
 
 @pytest.mark.parametrize(
-    ("conditions", "has_quorum"), [("serving serving serving", True), ("serving slow serving", False)]
+    ("conditions", "has_quorum"),
+    [("serving serving serving", True), ("serving slow serving", False), ("serving slow unseen", False)],
 )
 def test_unreachable_instance_is_dispensable_only_beside_a_healthy_majority(
     conditions: str, *, has_quorum: bool
