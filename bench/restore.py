@@ -89,7 +89,8 @@ def measure_restores(
         if with_key:
             echo("creating the same cluster with a KMS key")
             key_arn = playground.client("kms").create_key()["KeyMetadata"]["Arn"]
-            world = World(playground, f"{stack_name}-key")
+            # A World owns all machines whose names begin with its own, so a suffix would not separate the stacks.
+            world = World(playground, f"key-{stack_name}")
             targets[KMS_KEY_METHOD] = _create_target(world, case, SnapshotKeyArn=key_arn)
         echo("creating the cluster of the script")
         with closing(
