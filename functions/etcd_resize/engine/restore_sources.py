@@ -184,9 +184,8 @@ class RestoreSources:
                         source.uri, LOGIN_MISMATCH_REMEDY
                     )
             except Refused as reason:
-                if (
-                    reason.problem.kind == "key"
-                ):  # An older snapshot might need no upload, and would lose writes.
+                # An older snapshot might need no upload, and so no key, but it would lose writes.
+                if reason.problem.kind == "key":
                     raise
                 sources[index] = replace(source, problem=str(reason))
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
