@@ -38,7 +38,7 @@ def summarize_changes(
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
         yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
-    yield from describe_key_changes(before, after) if before else ()
+    yield from describe_key_changes(before, after)
     remaining = [
         change
         for change in changes

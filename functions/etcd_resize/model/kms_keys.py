@@ -49,8 +49,14 @@ def describe_key_in_upgrade(requested: Mapping[str, object]) -> Problem | None:
 
 
 def describe_key_changes(before: Mapping[str, object], after: Mapping[str, object]) -> Iterator[str]:
-    """Yield, for each key that an update changes, what stays readable or still needs the earlier key."""
-    if (old_key := before.get(SNAPSHOT_KEY_PARAMETER, "")) != after.get(SNAPSHOT_KEY_PARAMETER, ""):
+    """Yield what stays readable or still needs an earlier key. ``before`` is empty for a new stack."""
+    if (bucket := _find_bucket_that_bypasses_key(after)) and bucket != _find_bucket_that_bypasses_key(before):
+        yield (
+            f"{SNAPSHOT_KEY_PARAMETER} does not protect the copies, so every role that may read {bucket} can still"
+            f" read all data: set {COPY_KEY_PARAMETER}, too"
+        )
+    old_key = before.get(SNAPSHOT_KEY_PARAMETER, "")
+    if before and old_key != after.get(SNAPSHOT_KEY_PARAMETER, ""):
         consequence = f"still need the key {old_key}" if old_key else "stay readable without the key"
         yield (
             f"the existing snapshots and logs {consequence}, and snapshots named last- never expire:"
@@ -64,3 +70,9 @@ def describe_key_changes(before: Mapping[str, object], after: Mapping[str, objec
             else f"the existing copies in {has_copies}, with the CA's private key if there is one, stay readable"
             f" without the key: see {_ROTATION_HELP}"
         )
+
+
+def _find_bucket_that_bypasses_key(parameters: Mapping[str, object]) -> str:
+    """Return the bucket for copies if the snapshots have a KMS key and their copies have none, or an empty string."""
+    has_only_snapshot_key = parameters.get(SNAPSHOT_KEY_PARAMETER) and not parameters.get(COPY_KEY_PARAMETER)
+    return str(parameters.get("SnapshotCopyBucket", "")) if has_only_snapshot_key else ""

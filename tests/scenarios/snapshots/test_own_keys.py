@@ -79,6 +79,31 @@ def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> Non
     assert "existing" not in read_warnings(world, StabilizationSeconds="1")
 
 
+@pytest.mark.parametrize(
+    "earlier",
+    [None, {"SnapshotKeyArn": ""}, {"SnapshotCopyBucket": ""}, {"SnapshotCopyKeyArn": OTHER_KEY}],
+    ids=["new stack", "new key", "new bucket", "removed key of the copies"],
+)
+def test_user_is_told_once_that_copies_without_a_key_stay_readable(earlier: dict[str, str] | None) -> None:
+    settings = {"SnapshotKeyArn": KEY, "SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": ""}
+    world = FakeStack(settings=settings | (earlier or {}))
+    if earlier:
+        world.resize(1)
+    warnings = read_warnings(world, **settings)
+    assert "every role that may read copies can still read all data" in warnings
+    assert earlier or "existing" not in warnings
+    assert "can still read" not in read_warnings(world, StabilizationSeconds="1")
+    assert "can still read" not in read_warnings(world, SnapshotCopyKeyArn=OTHER_KEY)
+
+
+def test_refused_key_rolls_back_although_the_earlier_key_is_unusable_too(world: SimulatedStack) -> None:
+    disable_key(world)
+    disable_key(world, OTHER_KEY)
+    assert f"SnapshotKeyArn {OTHER_KEY} cannot be used" in world.deploy(3, SnapshotKeyArn=OTHER_KEY).reason
+    assert world.stack().settings.snapshot_key == KEY
+    world.resize(2, SnapshotKeyArn="")
+
+
 def test_copy_key_that_cannot_work_is_refused_although_the_bucket_stays_the_same() -> None:
     world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
     world.resize(1)
