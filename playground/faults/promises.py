@@ -1,13 +1,15 @@
 """Write the promises and their test results into their page: ``python -m playground.faults.promises``.
 
 Pass the results of one or more runs, which together must cover all faults for each etcd version. The program
-replaces the text between the two markers on that page, so that no number is typed by hand.
+replaces the text between the two markers on that page, so that no number is typed by hand. With ``--partial``, the runs
+need cover only some of the promises, and the others keep the results of an earlier release.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import re
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,6 +23,7 @@ from scripts.release import read_version
 
 PAGE_PATH = tools.ROOT / "docs/contributing/promises.md"
 BEGIN_MARKER, END_MARKER = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"
+_SUMMARY_PATTERN = re.compile(r"^- With release (?P<release>\S+) .*(?:\n  .*)*", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -193,12 +196,15 @@ def select_fault_names_for_promise(promise: Promise, names: Sequence[str]) -> li
     return [name for name in names if name.startswith(promise.fault_prefixes)]
 
 
-def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
+def render_results_section(results: Sequence[dict[str, Any]], earlier_section: str = "") -> list[str]:
     """Return the Markdown lines that report the fault scenarios' results in ``docs/contributing/promises.md``.
 
     The section has a summary line for each etcd version, and a table with a row for each guarantee. The exemptions
     from the checks of the names follow. The section includes its start and end markers.
+
+    A promise that these runs have not tested keeps its row of ``earlier_section``, with the summary of that release.
     """
+    rows = [_render_promise_row(promise, results, earlier_section) for promise in PROMISES]
     text = [BEGIN_MARKER, ""]
     text += [
         f"- With release {run['release']} and etcd {run['version']}, {len(run['faults'])} tests ran"
@@ -209,12 +215,31 @@ def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
         f" Another {run['failed']} writes returned an error."
         for run in results
     ]
-    text += ["", f"| Promise | {' | '.join('Tests passed with etcd ' + run['version'] for run in results)} |"]
-    text += ["|---|" + "---|" * len(results)]
-    for promise in PROMISES:
-        figures = " | ".join(_format_promise_cell(promise, run["faults"]) for run in results)
-        text.append(f"| {promise.sentence} | {figures} |")
+    text += [
+        summary[0]
+        for summary in _SUMMARY_PATTERN.finditer(earlier_section)
+        if any(row in earlier_section and row.endswith(f"| {summary['release']} |") for row in rows)
+        and summary[0] not in text
+    ]
+    text += ["", _render_table_header(results), "|---|---|" + "---|" * len(results), *rows]
     return [*text, *render_name_exemptions(registry.FAULTS), "", END_MARKER]
+
+
+def _render_table_header(results: Sequence[dict[str, Any]]) -> str:
+    return (
+        f"| Promise | {' | '.join('Tests passed with etcd ' + run['version'] for run in results)} | Release |"
+    )
+
+
+def _render_promise_row(promise: Promise, results: Sequence[dict[str, Any]], earlier_section: str) -> str:
+    """Return the table's row for a promise, which is its earlier row if these runs have not tested it."""
+    start = f"| {promise.sentence} |"
+    earlier_rows = [line for line in earlier_section.splitlines() if line.startswith(start)]
+    names = [row["name"] for run in results for row in run["faults"]]
+    if earlier_rows and not select_fault_names_for_promise(promise, names):
+        return earlier_rows[0]
+    figures = " | ".join(_format_promise_cell(promise, run["faults"]) for run in results)
+    return f"{start} {figures} | {results[0]['release']} |"
 
 
 def render_name_exemptions(faults: Sequence[Fault]) -> list[str]:
@@ -288,17 +313,21 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
     return f"{held}/{len(rows_of_promise)}{write_problems}"
 
 
-def _covers_all_faults(rows: Sequence[dict[str, Any]]) -> bool:
-    """Return whether these are the results of exactly the listed faults and the faults that they have generated."""
+def _covers_promises(rows: Sequence[dict[str, Any]], promises: Sequence[Promise]) -> bool:
+    """Return whether these are the results of exactly the promises' faults and the faults that they have generated."""
+    names = [fault.name for fault in registry.FAULTS]
+    listed = {name for promise in promises for name in select_fault_names_for_promise(promise, names)}
     generated = {name for row in rows for name in row.get("generated", ())}
-    return {row["name"] for row in rows} == {fault.name for fault in registry.FAULTS} | generated
+    return {row["name"] for row in rows} == listed | generated
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Write the results of the fault scenarios into the page, or return 1 if any result is missing."""
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
-    files = parser.parse_args(arguments).results
+    parser.add_argument("--partial", action="store_true", help="keep the rows of the untested promises")
+    options = parser.parse_args(arguments)
+    files = options.results
     runs = [json.loads(file.read_text(encoding="utf-8")) for file in files]
     if outdated := [
         str(file) for file, run in zip(files, runs, strict=True) if run.get("release") != read_version()
@@ -308,12 +337,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         return 1
     results = merge_results_by_version(runs)
-    if not all(_covers_all_faults(run["faults"]) for run in results):
-        print("The results do not cover all faults: run make faults.", file=sys.stderr)
+    names = [row["name"] for run in results for row in run["faults"]]
+    tested = [promise for promise in PROMISES if select_fault_names_for_promise(promise, names)]
+    if not all(_covers_promises(run["faults"], tested if options.partial else PROMISES) for run in results):
+        print("The results do not cover all faults of the promises: run make faults.", file=sys.stderr)
         return 1
     before, _, rest = PAGE_PATH.read_text(encoding="utf-8").partition(BEGIN_MARKER)
-    _, _, after = rest.partition(END_MARKER)
-    PAGE_PATH.write_text(before + "\n".join(render_results_section(results)) + after, encoding="utf-8")
+    section, _, after = rest.partition(END_MARKER)
+    if options.partial and _render_table_header(results) not in section:
+        print(
+            "The page has the results of other versions of etcd: set ETCD_VERSION to those.", file=sys.stderr
+        )
+        return 1
+    lines = render_results_section(results, section if options.partial else "")
+    PAGE_PATH.write_text(before + "\n".join(lines) + after, encoding="utf-8")
     return 0
 
 

@@ -88,3 +88,27 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     rows[-1]["generated"] = ["denied a call that has no result"]
     second.write_text(json.dumps({**run, "faults": rows}))
     assert promises.main([str(second)]) == 1
+
+
+def test_partial_run_replaces_only_the_rows_of_the_promises_that_it_covers(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    page, result = tmp_path / "promises.md", tmp_path / "result.json"
+    monkeypatch.setattr(promises, "PAGE_PATH", page)
+    rows = [{"name": fault.name, "acked": 1, "lost": 0, "failed": 0, "held": True} for fault in FAULTS]
+    run = {"release": "0.9.0", "commit": "aaaaaaa", "version": "3.5.99", "seconds": 9.0, "faults": rows}
+    page.write_text("\n".join(render_results_section(promises.merge_results_by_version([run]))))
+    before = set(page.read_text().splitlines())
+    s3_rows = [row for row in rows if str(row["name"]).startswith("S3 ")]
+
+    def write_page(**changes: object) -> int:
+        result.write_text(json.dumps({**run, "release": read_version(), "faults": s3_rows, **changes}))
+        return promises.main(["--partial", str(result)])
+
+    assert (write_page(faults=s3_rows[1:]), write_page(version="3.6.99")) == (1, 1)
+    assert set(page.read_text().splitlines()) == before
+    assert (write_page(), write_page()) == (0, 0)
+    (replaced,) = before - set(page.read_text().splitlines())
+    assert "calls to S3" in replaced
+    assert replaced.replace("0.9.0", read_version()) in page.read_text()
+    assert page.read_text().count(f"With release {read_version()} and etcd 3.5.99, {len(s3_rows)} tests") == 1
