@@ -71,3 +71,15 @@ def test_new_key_must_protect_the_data_and_allow_a_rollback(
     values = StackParameters({"SnapshotKeyArn": OWN_KEY})
     problems = [*kms_keys.check_new_keys(account.connect(), "etcd", values, StackParameters(before))]
     assert [refusal in str(problem) for problem in problems] == [True] * bool(refusal)
+
+
+@pytest.mark.parametrize(
+    ("snapshot_key", "stack_key", "warns"),
+    [(OWN_KEY, "", True), (OWN_KEY, FOREIGN_KEY, False), ("", "", False)],
+)
+def test_restore_warns_only_if_the_new_stack_drops_the_key_of_its_snapshot(
+    account: FakeAccount, snapshot_key: str, stack_key: str, monkeypatch: pytest.MonkeyPatch, *, warns: bool
+) -> None:
+    monkeypatch.setattr(kms_keys, "find_key_of_object", lambda *_: snapshot_key)
+    terminal = account.run(f"etcd-resize restore s3://bucket/last.db --yes SnapshotKeyArn={stack_key}")
+    assert (terminal.exit_status, "this snapshot has a KMS key" in terminal.output) == (0, warns)

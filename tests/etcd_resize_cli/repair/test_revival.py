@@ -8,6 +8,7 @@ import pytest
 
 from etcd_resize.model.membership import Member
 from etcd_resize.model.restart_lock import RestartLock
+from etcd_resize.model.serialization import from_dict
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal, create_terminal
@@ -97,6 +98,14 @@ def test_restarts_of_unseen_members_end_when_the_lock_is_taken_over() -> None:
     with pytest.raises(CommandError, match="taken over"):
         regain_quorum(world, terminal)
     assert list_restarts(terminal) == ["etcd-1"]
+
+
+def test_lock_of_another_command_does_not_keep_the_quorum_from_returning() -> None:
+    world = create_stack(3)
+    for host in world.hosts.values():
+        host.machine.is_frozen = True
+    world.bucket.restart_locks[STATE_PREFIX] = from_dict(RestartLock, {"until": world.clock.now + 600})
+    assert regain_quorum(world, Terminal())
 
 
 def test_no_member_is_restarted_if_the_quorum_has_returned_by_itself() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from botocore.stub import Stubber
@@ -208,3 +209,22 @@ def test_a_large_snapshot_is_copied_in_parts_with_its_metadata(
         "complete_multipart_upload", {}, {**to, "UploadId": "u", "MultipartUpload": {"Parts": parts}}
     )
     bucket.copy_object("s3://b/a", "k")
+
+
+@pytest.mark.parametrize("size", [100, multipart.COPY_PART_BYTES + 1], ids=["whole", "in parts"])
+def test_every_write_to_the_bucket_names_the_key_of_the_copies(
+    size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key, s3 = "arn:aws:kms:eu-west-2:000000000000:key/copies", MagicMock()
+    s3.head_object.return_value = {"ETag": "1", "ContentLength": size, "Metadata": {}}
+    monkeypatch.setattr(CopyBucket, "_s3", s3)
+    monkeypatch.setattr(CopyBucket, "check_is_offsite_with_object_lock", lambda *_: None)
+    monkeypatch.setattr(FakeStack, "open_copy_bucket", staticmethod(CopyBucket))
+    world = create_stack_with_copy_bucket(SnapshotCopyKeyArn=key)
+    world.create_cluster(1)
+    run_snapshot_action(world)
+    operations = (s3.put_object, s3.copy_object, s3.create_multipart_upload)
+    writes = [call.kwargs for operation in operations for call in operation.call_args_list]
+    names = {write["Key"].removeprefix(COPY_PREFIX).partition("/")[0] for write in writes}
+    assert names == {"authority.json", "parameters.json", "snapshots", "key-check.json"}
+    assert {(write["SSEKMSKeyId"], write["BucketKeyEnabled"]) for write in writes} == {(key, False)}

@@ -7,7 +7,9 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.engine.restore_sources import describe_snapshot_as_source
 from etcd_resize.errors import Refused, Unavailable
+from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import Topic
@@ -111,6 +113,21 @@ def test_copy_key_that_cannot_work_is_refused_although_the_bucket_stays_the_same
     assert "the key is disabled" in world.deploy(1, SnapshotCopyKeyArn=KEY).reason
 
 
+def test_failing_key_of_the_copies_blocks_no_other_update() -> None:
+    world = FakeStack(settings={"SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": KEY})
+    world.resize(2)
+    world.copy_bucket.broken = "the key is disabled"
+    world.resize(1)
+
+
+def test_stack_without_a_key_never_tests_one(world: SimulatedStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        ProxyClient, "probe_encryption", lambda *_: pytest.fail("this call is only for a key")
+    )
+    world.resize(2, SnapshotKeyArn="")
+    assert check_cluster_health(world.stack())
+
+
 def test_stored_state_never_depends_on_the_key(world: SimulatedStack) -> None:
     s3 = world.bucket.s3
     assert {s3.object_keys[name] for name in s3.objects} == {""}
@@ -176,8 +193,12 @@ def test_status_names_the_key_and_its_advice_leads_to_a_healthy_cluster(world: S
 
 
 def test_status_warns_if_the_bucket_no_longer_applies_the_key(world: SimulatedStack) -> None:
+    assert "SnapshotKeyArn" not in run_command(world, "status").output
     world.bucket.s3.default_key = ""
     assert f"not with SnapshotKeyArn {KEY}" in " ".join(run_command(world, "status").output.split())
+    report = check_cluster_health(world.stack())
+    assert report
+    assert not report.observed.is_key_unusable, "snapshots still work, so healing must not wait"
 
 
 def test_failed_test_of_the_key_is_unknown_unless_kms_has_failed(
@@ -222,6 +243,11 @@ def test_repair_takes_no_older_snapshot_unless_the_newest_is_given_up(world: Sim
     assert not world.state.recovery.number
     run_command(world, f"{str(refusal.value).rpartition('run etcd-resize ')[2].splitlines()[0]} --yes")
     assert count_writes(world) == 1
+
+
+def test_snapshot_that_is_unreadable_for_another_reason_does_not_blame_the_key(world: SimulatedStack) -> None:
+    source = describe_snapshot_as_source(world.create_services(), "s3://bucket/etcd/snapshots/missing.db")
+    assert (bool(source.problem), source.needs_key) == (True, False)
 
 
 def test_repair_uses_the_newest_snapshot_once_its_key_is_enabled_again(world: SimulatedStack) -> None:

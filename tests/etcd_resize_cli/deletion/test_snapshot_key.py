@@ -1,0 +1,68 @@
+"""Test that ``delete`` leads out with the data if ``SnapshotKeyArn`` fails, and otherwise never drops that key."""
+
+from __future__ import annotations
+
+import pytest
+from botocore.exceptions import ClientError
+
+from tests.support.account.deletable_cluster import DeletableCluster
+from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.terminal import CommandFailedError
+from tests.support.fakes.stack import FakeStack
+
+KEY = "arn:aws:kms:eu-west-1:000000000000:key/example"
+KEY_IS_DISABLED = build_error("KMS.DisabledException", f"{KEY} is disabled")
+KEY_IS_DENIED = build_error("AccessDenied", "User: a is not authorized to perform: kms:GenerateDataKey", 403)
+
+
+def set_key(cluster: DeletableCluster, error: ClientError | None) -> None:
+    cluster.parameters["SnapshotKeyArn"] = KEY
+    cluster.account.responses |= {
+        "create_multipart_upload": error or {"UploadId": "1", "SSEKMSKeyId": KEY},
+        "upload_part": {},
+        "abort_multipart_upload": {},
+    }
+
+
+def test_deletion_is_refused_before_it_begins_and_names_the_key() -> None:
+    world = FakeStack(settings={"SnapshotKeyArn": KEY})
+    world.resize(1)
+    world.bucket.s3.unusable_keys.add(KEY)
+    cluster = DeletableCluster.observe(world)
+    set_key(cluster, KEY_IS_DISABLED)
+    with pytest.raises(CommandFailedError, match=f"SnapshotKeyArn {KEY} is unusable"):
+        cluster.run_delete()
+    assert cluster.deletion_modes == []
+
+
+@pytest.mark.parametrize(
+    ("error", "bypasses_key"),
+    [(None, False), (ACCESS_DENIED, False), (KEY_IS_DISABLED, True), (KEY_IS_DENIED, True)],
+)
+def test_manual_steps_bypass_the_key_only_if_kms_rejects_the_upload_and_say_so(
+    error: ClientError | None, *, bypasses_key: bool
+) -> None:
+    cluster = DeletableCluster(status="DELETE_FAILED", report=None)
+    set_key(cluster, error)
+    with pytest.raises(CommandFailedError) as refusal:
+        cluster.run_delete()
+    uploads = [line for line in str(refusal.value).splitlines() if "aws s3 cp" in line]
+    assert {"--sse AES256" in line for line in uploads} == {bypasses_key}
+    assert ("every role that may read" in " ".join(str(refusal.value).split())) == bypasses_key
+
+
+@pytest.mark.parametrize(
+    ("error", "keeps_key"), [(None, True), (KEY_IS_DENIED, True), (KEY_IS_DISABLED, False)]
+)
+def test_restore_command_keeps_the_key_unless_nobody_can_use_it(
+    error: ClientError | None, *, keeps_key: bool
+) -> None:
+    cluster = DeletableCluster(status="DELETE_FAILED", instances={})
+    cluster.store_last_snapshot()
+    set_key(cluster, error)
+    cluster.run_delete()
+    output = cluster.terminal.stdout
+    assert (f"SnapshotKeyArn={KEY}" in output, "leaves out SnapshotKeyArn" in output) == (
+        keeps_key,
+        not keeps_key,
+    )
