@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
@@ -282,9 +281,7 @@ def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
     world = new_world(playground, "cleaned")
     desk, s3 = DocShell(world, tmp_path), playground.client("s3")
     desk.deploy(["etcd-resize deploy ClusterName=cleaned ClusterSize=1 …"])
-    (bucket,) = (
-        entry["Name"] for entry in s3.list_buckets()["Buckets"] if re.match(r"etcd-resize-\d", entry["Name"])
-    )
+    bucket = f"etcd-resize-000000000000-{playground.region}"
     desk.run_commands([f"aws s3 rm --recursive s3://{bucket} --exclude '*' --include '*-member.yaml'"])
     (status,) = follow_advice(desk)
     assert "no longer in S3" in status
