@@ -274,6 +274,7 @@ def test_abandoned_instances_in_a_failed_zone_are_awaited_together_and_briefly(
     stop.perform()
     assert timeouts == dict.fromkeys(("i-2", "i-3"), fencing.FAILED_ZONE_STOP_TIMEOUT_SECONDS)
     assert capsys.readouterr().out == "EC2 still cannot stop etcd-2 (i-2), etcd-3 (i-3).\n"
+    assert not any(record.has_stop_protection for record in account.ec2.instances.values())
 
 
 def test_an_update_forgets_the_abandoned_instances_that_are_known_to_be_terminated(

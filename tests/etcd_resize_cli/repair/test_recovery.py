@@ -180,6 +180,25 @@ def test_memory_fault_is_no_reason_to_discard_a_member(output: str) -> None:
     assert count_writes(world) == 1
 
 
+def test_repair_does_not_loop_if_the_function_offers_a_failed_source_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(1)
+    host = get_host(world, 1)
+    host.database = replace(host.database, is_damaged=True)
+    send_request, previews = StackOperations.send_recovery_request, list[RecoveryRequest]()
+
+    def forget_failed_sources(operations: StackOperations, request: RecoveryRequest) -> Any:
+        previews.extend([request] * request.dry_run)
+        assert len(previews) < 5
+        return send_request(operations, replace(request, failed_sources=()))
+
+    monkeypatch.setattr(StackOperations, "send_recovery_request", forget_failed_sources)
+    with pytest.raises(CommandError):
+        repair(world)
+    assert (len(previews), len(host.database.writes)) == (2, 2)
+
+
 def test_memory_fault_is_no_reason_to_skip_a_snapshot() -> None:
     world = create_stack(3)
     get_host(world, 3).has_crashed, world.damaged_data_output = True, MEMORY_FAULT_OUTPUT

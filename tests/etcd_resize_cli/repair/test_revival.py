@@ -8,10 +8,10 @@ import pytest
 
 from etcd_resize.model.membership import Member
 from etcd_resize.model.restart_lock import RestartLock
-from etcd_resize.model.serialization import from_dict
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal, create_terminal
+from tests.support.fakes.certificates import find_rejecting_members, invoke_action
 from tests.support.fakes.events import STATE_PREFIX
 from tests.support.fakes.recovery_steps import (
     create_stack,
@@ -100,12 +100,22 @@ def test_restarts_of_unseen_members_end_when_the_lock_is_taken_over() -> None:
     assert list_restarts(terminal) == ["etcd-1"]
 
 
-def test_lock_of_another_command_does_not_keep_the_quorum_from_returning() -> None:
+def test_lock_of_another_command_does_not_block_the_restarts() -> None:
     world = create_stack(3)
-    for host in world.hosts.values():
-        host.machine.is_frozen = True
-    world.bucket.restart_locks[STATE_PREFIX] = from_dict(RestartLock, {"until": world.clock.now + 600})
+    set_firewall(world, is_closed=True)
+    world.bucket.restart_locks[STATE_PREFIX] = RestartLock(until=world.clock.now + 86_400)
+    regain_quorum(world, terminal := Terminal())
+    assert list_restarts(terminal) == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_started_members_get_the_revocation_list_before_the_rest_of_the_repair() -> None:
+    world = create_stack(3, Tls="on")
+    serial = invoke_action(world, "add", "orders")["Serial"]
+    for number in (1, 2):
+        world.set_power(get_instance(world, number), is_powered=False)
+    invoke_action(world, "revoke", "orders")
     assert regain_quorum(world, Terminal())
+    assert find_rejecting_members(world, serial) == ["etcd-1", "etcd-2", "etcd-3"]
 
 
 def test_no_member_is_restarted_if_the_quorum_has_returned_by_itself() -> None:

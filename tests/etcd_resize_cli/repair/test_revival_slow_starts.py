@@ -86,7 +86,11 @@ def test_first_start_reveals_the_quorum_if_the_boot_removes_a_firewall() -> None
 def test_member_whose_agent_stays_hidden_gets_its_whole_allowance(command: str) -> None:
     stops, terminal = record_stops(create_hidden_stack(3), command)
     assert [stop.running_count for stop in stops] == [3, 3, 3]
-    assert ALLOWANCE_SECONDS < stops[1].seconds - stops[0].seconds < 2 * ALLOWANCE_SECONDS
+    assert (
+        ALLOWANCE_SECONDS + BOOT_TIMEOUT_SECONDS
+        <= stops[1].seconds - stops[0].seconds
+        < 2 * ALLOWANCE_SECONDS
+    )
     assert "May still be starting: etcd-1." in terminal.output
     assert "Still starting" not in terminal.output
     assert terminal.output.count("run etcd-resize restart etcd-2") == 1
@@ -99,6 +103,16 @@ def test_repair_waits_for_a_start_that_it_has_not_caused(*, is_agent_hidden: boo
     get_host(world, 3).is_firewalled = is_agent_hidden
     stops, _ = record_stops(world, "repair --yes")
     assert [stop.running_count for stop in stops] == ([3, 3, 3] if is_agent_hidden else [])
+
+
+def test_repair_restarts_no_silent_member_while_a_majority_is_starting() -> None:
+    world = create_slow_stack(3, SLOW)
+    for number in (1, 2):
+        world.set_power(get_instance(world, number), is_powered=True)
+    get_host(world, 3).is_firewalled = True
+    stops, terminal = record_stops(world, "repair --yes")
+    assert "Still starting: etcd-1, etcd-2." in terminal.output
+    assert [stop for stop in stops if stop.seconds < SLOW.start] == []
 
 
 def test_repair_waits_for_the_stopped_instance_that_it_has_started() -> None:

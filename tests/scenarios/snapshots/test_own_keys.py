@@ -71,6 +71,10 @@ def test_key_is_refused_in_the_update_from_a_release_that_could_not_read_it(name
     world.resize(1, **{name: KEY})
 
 
+def test_new_stack_with_a_key_is_no_update_from_an_earlier_release() -> None:
+    assert FakeStack(settings={"Release": "0.15.0", "SnapshotKeyArn": KEY}).deploy(1).ok
+
+
 def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> None:
     world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
     world.resize(1)

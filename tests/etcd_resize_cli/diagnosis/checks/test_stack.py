@@ -100,10 +100,12 @@ def test_sizes_by_prefix_are_refused_with_an_empty_snapshot_rate() -> None:
     assert "set SnapshotRate" in create_account(SnapshotRate="").run("etcd-resize status --by-prefix").stderr
 
 
-@pytest.mark.parametrize("option", ["", "--dry-run"])
-def test_deploy_names_the_value_that_it_empties(option: str) -> None:
+@pytest.mark.parametrize("command", ["deploy", "deploy --dry-run", "replace --all --dry-run"])
+def test_update_names_the_value_that_it_empties(command: str) -> None:
     account = create_account(SnapshotCopyBucket="copies")
-    terminal = account.run(f"etcd-resize deploy SnapshotCopyBucket= {option}")
+    for stack in account.cloudformation.stacks.values():
+        stack.outputs |= {"ReplaceOne": "", "ReplaceAll": "Members=green"}
+    terminal = account.run(f"etcd-resize {command} SnapshotCopyBucket=")
     assert terminal.exit_status == 0
     assert re.search("Warning: With an empty SnapshotCopyBucket, .* is copies", terminal.stderr)
 
