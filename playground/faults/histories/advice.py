@@ -40,12 +40,17 @@ def follow_advice(world: FaultWorld, log: Callable[[str], None]) -> None:
     except advice.EndlessAdviceError as error:
         world.problems.append(str(error))
         return
-    if f"{world.stack} is fine: " not in output:
+    if not _is_fine(world, output):
         world.problems.append(f"the stack is not fine, and status advises no command:\n{output}")
     elif sum(len(step.line.split(" && ")) for step in followed) > MAX_COMMANDS:
         world.problems.append(
             f"{MAX_COMMANDS} advised commands do not make the stack fine:\n{followed[-1].status}"
         )
+
+
+def _is_fine(world: FaultWorld, status_output: str) -> bool:
+    """Return whether the stack is as healthy as its size allows."""
+    return f"{world.stack} is fine: " in status_output or _warns_only_of_size(world)
 
 
 def _warns_only_of_size(world: FaultWorld) -> bool:
@@ -64,5 +69,5 @@ def _wait_for_verdict(world: FaultWorld) -> str:
     while True:
         output = world.run_shell_line(f"etcd-resize --stack {world.stack} status").stdout
         has_advice = advice.NEXT_COMMAND_PATTERN.search(output) or advice.WAIT_COMMAND_PATTERN.search(output)
-        if has_advice or f"{world.stack} is fine: " in output or time.monotonic() > deadline:
+        if has_advice or _is_fine(world, output) or time.monotonic() > deadline:
             return output
