@@ -279,7 +279,7 @@ def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     world = new_world(playground, "cleaned")
-    desk, s3 = DocShell(world, tmp_path), playground.client("s3")
+    desk = DocShell(world, tmp_path)
     desk.deploy(["etcd-resize deploy ClusterName=cleaned ClusterSize=1 …"])
     bucket = f"etcd-resize-000000000000-{playground.region}"
     desk.run_commands([f"aws s3 rm --recursive s3://{bucket} --exclude '*' --include '*-member.yaml'"])
