@@ -119,11 +119,12 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
             for environment in selection.find_environments_of_stack(options, stack.name, region)
             if _may_deploy_stack(environment, stack, options)
         ]
-        # Without a profile, the credentials choose the account. If one environment describes this stack, the others
-        # are for stacks of the same name in other accounts.
+        # Without a profile or a role, the credentials choose the account. If one environment describes this stack, the
+        # others are for stacks of the same name in other accounts.
         is_described = any(environment.parse_overrides() for environment, note in notes if not note)
         for environment, note in notes:
-            if note and (environment.get_text("profile") or not is_described):
+            names_account = environment.get_text("profile") or environment.get_text("role_arn")
+            if note and (names_account or not is_described):
                 return note
     return ""
 

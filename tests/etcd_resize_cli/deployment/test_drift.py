@@ -151,6 +151,7 @@ def test_status_prints_the_note_on_standard_error(
         ('parameter_overrides = "ClusterSize=1"', "", "dev"),
         ('region = "eu-west-1"', "", "prod"),
         ('parameter_overrides = "ClusterSize=3"', 'profile = "default"', "prod"),
+        ('parameter_overrides = "ClusterSize=3"', 'role_arn = "arn:aws:iam::111111111111:role/a"', "prod"),
         (f'{RESIZED}\nrole_arn = "arn:aws:iam::222222222222:role/etcd-resize"', "", "prod"),
     ],
 )
