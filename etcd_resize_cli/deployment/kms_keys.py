@@ -76,13 +76,26 @@ def _list_needed_keys(
     locations = {name: uri for name, uri in locations.items() if uri.startswith("s3://")}
     for name, location in {**locations, "ExistingTlsBucketKey": values.existing_tls_bucket_key}.items():
         is_in_stack_bucket = fnmatchcase(parse_s3_uri(location).bucket, f"{role.prefix}*-snapshots-*")
-        yield name, find_key_of_object(account, location), is_in_stack_bucket
+        # An unknown key is no reason to refuse. If the function may not use it, its own denial says so.
+        if key := _find_key_of_object(account, location):
+            yield name, key, is_in_stack_bucket
 
 
-def find_key_of_object(account: Account, location: str) -> str:
-    """Return the ARN of an S3 object's KMS key, or an empty string if it has none, or if that is unknown."""
+def describe_dropped_key(account: Account, requested: StackParameters) -> str:
+    """Return a warning if a new stack has no KMS key although its snapshot may have one, or an empty string."""
+    if requested.snapshot_key or (key := _find_key_of_object(account, requested.restore_from)) == "":
+        return ""
+    finding = "this snapshot has a KMS key" if key else "could not check whether this snapshot has a KMS key"
+    return (
+        f"Warning: {finding}. The new stack has no {SNAPSHOT_KEY_PARAMETER}, so every role that may read its bucket can"
+        f" read its data. To prevent that, add {SNAPSHOT_KEY_PARAMETER}= with a key of this region."
+    )
+
+
+def _find_key_of_object(account: Account, location: str) -> str | None:
+    """Return the ARN of an S3 object's KMS key, an empty string if it has none, or None if that is unknown."""
     bucket, key = parse_s3_uri(location)
     if bucket and key:
         with denials.skip_on_error("check the encryption of an object", warn_if_denied=False):
             return str(account.client("s3").head_object(Bucket=bucket, Key=key).get("SSEKMSKeyId", ""))
-    return ""
+    return None

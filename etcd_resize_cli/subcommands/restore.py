@@ -47,10 +47,6 @@ from etcd_resize_cli.subcommands.stack_changes import (
 
 FULL_RESTORE_OPTIONS = ("leases", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
-DROPPED_KEY_WARNING = (
-    "Warning: this snapshot has a KMS key, but the new stack has no SnapshotKeyArn, so every role that may read its"
-    " bucket can read its data. To prevent that, add SnapshotKeyArn= with a key of this region."
-)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -130,8 +126,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     service_roles.require_new_stack_within_reach(changer, requested)
     # The deployment checks this, too, but only after the preview has downloaded the whole file.
     check_snapshot_format(account, requested.restore_from)
-    if not requested.snapshot_key and kms_keys.find_key_of_object(account, requested.restore_from):
-        changer.echo(DROPPED_KEY_WARNING)
+    if warning := kms_keys.describe_dropped_key(account, requested):
+        changer.echo(warning)
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested.restore_from, requested.restore_leases, changer.echo
     )

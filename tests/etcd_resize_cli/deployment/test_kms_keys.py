@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from etcd_resize_cli.cloud.roles import ServiceRole
@@ -9,6 +11,7 @@ from etcd_resize_cli.deployment import kms_keys
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import REGION, FakeAccount
+from tests.support.account.services import build_error
 
 OWN_KEY, FOREIGN_KEY = (f"arn:aws:kms:{REGION}:{digit * 12}:key/example" for digit in "02")
 REVISION_OF_RELEASE_0_14 = 30
@@ -74,12 +77,25 @@ def test_new_key_must_protect_the_data_and_allow_a_rollback(
 
 
 @pytest.mark.parametrize(
-    ("snapshot_key", "stack_key", "warns"),
-    [(OWN_KEY, "", True), (OWN_KEY, FOREIGN_KEY, False), ("", "", False)],
+    ("response", "stack_key", "warnings"),
+    [
+        ({"SSEKMSKeyId": OWN_KEY}, "", ["Warning: this snapshot has a KMS key"]),
+        ({"SSEKMSKeyId": OWN_KEY}, FOREIGN_KEY, []),
+        ({}, "", []),
+        (None, "", ["Warning: could not check whether this snapshot has a KMS key"]),
+        (None, FOREIGN_KEY, []),
+    ],
 )
-def test_restore_warns_only_if_the_new_stack_drops_the_key_of_its_snapshot(
-    account: FakeAccount, snapshot_key: str, stack_key: str, monkeypatch: pytest.MonkeyPatch, *, warns: bool
+def test_restore_warns_only_if_the_new_stack_may_drop_the_key_of_its_snapshot(
+    account: FakeAccount, response: dict[str, str] | None, stack_key: str, warnings: list[str]
 ) -> None:
-    monkeypatch.setattr(kms_keys, "find_key_of_object", lambda *_: snapshot_key)
+    def head_object(request: dict[str, str]) -> dict[str, object]:
+        if request["Key"] != "last.db":
+            raise build_error("404", "Not Found", 404)
+        if response is None:
+            raise build_error("403", "Forbidden", 403)
+        return {"ContentLength": 1, **response}
+
+    account.responses["head_object"] = head_object
     terminal = account.run(f"etcd-resize restore s3://bucket/last.db --yes SnapshotKeyArn={stack_key}")
-    assert (terminal.exit_status, "this snapshot has a KMS key" in terminal.output) == (0, warns)
+    assert (terminal.exit_status, re.findall(r"Warning: .*has a KMS key", terminal.output)) == (0, warnings)
