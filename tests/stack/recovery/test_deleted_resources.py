@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
 from playground.client import advice
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
@@ -281,7 +282,7 @@ def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
     world = new_world(playground, "cleaned")
     desk = DocShell(world, tmp_path)
     desk.deploy(["etcd-resize deploy ClusterName=cleaned ClusterSize=1 …"])
-    bucket = f"etcd-resize-000000000000-{playground.region}"
+    bucket = format_upload_bucket_name("000000000000", playground.region, role_prefix="")
     desk.run_commands([f"aws s3 rm --recursive s3://{bucket} --exclude '*' --include '*-member.yaml'"])
     (status,) = follow_advice(desk)
     assert "no longer in S3" in status
