@@ -62,7 +62,12 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         if options.rounds or options.restores:
             playground.package()
         for round_measurements in measure_restores(
-            playground, folder, dict(options.restores), echo, with_key=options.restore_with_key
+            playground,
+            folder,
+            dict(options.restores),
+            echo,
+            with_key=options.restore_with_key,
+            releases=options.releases,
         ):
             restores.extend(round_measurements)
             save_result()  # A later failure must not lose this round.
@@ -140,7 +145,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         nargs="*",
         default=[],
         metavar="VERSION",
-        help="earlier releases, such as 0.7.0, whose stacks also grow in each round",
+        help="earlier releases, such as 0.7.0, whose stacks also grow or are restored in each round",
     )
     parser.add_argument(
         "--restores",

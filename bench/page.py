@@ -123,6 +123,12 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
         for release in row["releases"]
     ]
     lines += [
+        f"In the same run, release {release} had a gap of {format_spread(row['gaps'][release])} s with"
+        f" {RESTORE_CASE_CELL.format(**row)}."
+        for row in restores
+        for release in row["releases"]
+    ]
+    lines += [
         f"Goal missed with {row['megabytes']} MB: the median of the stack's longest writes is not above the script's."
         for row in growths
         if not row["reached"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench import clients
-from bench.baseline import build_cli_command
+from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
 from bench.restore_profile import CpuSample, build_profile
 from bench.restore_script import TIMEOUT_SECONDS, RestoreScript
 from bench.results import KMS_KEY_METHOD, SCRIPT_METHOD, STACK_METHOD
@@ -55,6 +55,8 @@ class RestoreTarget:
 
     world: World
     uri: str
+    source: Path
+    """The folder with the version of the command that belongs to the stack."""
 
 
 @dataclass
@@ -74,13 +76,16 @@ def measure_restores(
     echo: Callable[[str], None],
     *,
     with_key: bool = False,
+    releases: Sequence[str] = (),
 ) -> Iterator[list[dict[str, Any]]]:
     """Restore a snapshot with each method in turn, and yield the measurements of each round.
 
     ``rounds`` has the number of rounds for each case. A new stack is created for each case. With ``with_key``, a
-    second stack with the same amount of data and with a KMS key takes its turn, too.
+    second stack with the same amount of data and with a KMS key takes its turn, too. So does a stack of each of the
+    earlier ``releases``, with that release's command.
     """
-    _check_enough_memory(max((case.megabytes for case in rounds), default=0), with_key=with_key)
+    further_stack_count = len(releases) + (1 if with_key else 0)
+    _check_enough_memory(max((case.megabytes for case in rounds), default=0), further_stack_count)
     for case, round_count in rounds.items():
         echo(f"creating a cluster of size {case.members} with {case.megabytes} MB")
         stack_name = f"restore-{case.members}x{case.megabytes}"
@@ -100,6 +105,12 @@ def measure_restores(
                 SCRIPT_METHOD: partial(_restore_with_script, script),
                 **{name: partial(_restore_and_profile, each, echo) for name, each in targets.items()},
             }
+            for number, release in enumerate(releases):
+                echo(f"creating the same cluster with release {release}")
+                world = World(playground, f"earlier{number}-{stack_name}")
+                targets[release] = _create_baseline_target(world, case, release, folder / release)
+                # A profile needs the log messages of the current release.
+                methods[release] = partial(_restore_with_command, targets[release])
             for round_number in range(1, round_count + 1):
                 measurements = []
                 for name, restore in rotate_for_round(methods.items(), round_number):
@@ -117,10 +128,21 @@ def measure_restores(
 def _create_target(world: World, case: RestoreCase, **parameters: str) -> RestoreTarget:
     """Create a stack with these further parameters, fill its cluster, and take a snapshot."""
     world.resize(case.members, **STACK_PARAMETERS, **parameters)
+    return _fill_cluster_and_take_snapshot(world, case, tools.ROOT)
+
+
+def _create_baseline_target(world: World, case: RestoreCase, release: str, source: Path) -> RestoreTarget:
+    """Extract an earlier release into ``source``, create a stack with it, fill its cluster, and take a snapshot."""
+    extract_baseline(release, source)
+    deploy_baseline(world, source, STACK_PARAMETERS | {"ClusterSize": str(case.members)})
+    return _fill_cluster_and_take_snapshot(world, case, source)
+
+
+def _fill_cluster_and_take_snapshot(world: World, case: RestoreCase, source: Path) -> RestoreTarget:
     clients.fill_cluster(world.endpoints, world.client_bundle, case.megabytes, VALUES_PER_WRITE)
     with closing(create_client(world.endpoints[0], world.client_bundle(), timeout=60)) as etcd:
         etcd.put("/lock", "held", etcd.lease(LOCK_TTL_SECONDS))
-    return RestoreTarget(world, _run_command(world, "snapshot").split()[-1])
+    return RestoreTarget(world, _run_command(world, source, "snapshot").split()[-1], source)
 
 
 def _restore_with_script(script: RestoreScript) -> dict[str, Any]:
@@ -135,7 +157,7 @@ def _restore_with_command(target: RestoreTarget) -> dict[str, Any]:
     with clients.run_writers(world.endpoints, world.client_bundle, clients.OUTAGE_WRITER_TIMING) as writers:
         writers.wait_for_next_writes()
         start_time = time.time()
-        _run_command(world, "restore", target.uri, "--yes")
+        _run_command(world, target.source, "restore", target.uri, "--yes")
         seconds = time.time() - start_time
         return {
             "gap_seconds": writers.finish_and_get_longest_gap(),
@@ -167,8 +189,8 @@ def _restore_and_profile(target: RestoreTarget, echo: Callable[[str], None]) -> 
     }
 
 
-def _run_command(world: World, *arguments: str) -> str:
-    command = build_cli_command(tools.ROOT, *arguments, "--stack", world.stack)
+def _run_command(world: World, source: Path, *arguments: str) -> str:
+    command = build_cli_command(source, *arguments, "--stack", world.stack)
     return world.playground.run_command(*command, timeout=TIMEOUT_SECONDS).stdout
 
 
@@ -230,12 +252,12 @@ def _delete_databases(world: World, keep: str) -> None:
                 s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
 
 
-def _check_enough_memory(megabytes: int, *, with_key: bool) -> None:
+def _check_enough_memory(megabytes: int, further_stack_count: int) -> None:
     """Raise PlaygroundError unless this machine has the free memory for a restore of this size.
 
-    The stacks take turns, so the one with a key adds only its snapshot.
+    The stacks take turns, so each further one adds only its snapshot.
     """
-    copies = MEMORY_PER_SNAPSHOT_BYTE + (1 if with_key else 0)
+    copies = MEMORY_PER_SNAPSHOT_BYTE + further_stack_count
     lines = Path("/proc/meminfo").read_text(encoding="ascii").splitlines()
     available = next(int(line.split()[1]) // 1000 for line in lines if line.startswith("MemAvailable:"))
     if (needed := copies * megabytes) > available:

@@ -81,7 +81,7 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
     """
     gaps = {
         way: compute_spread(run["gap_seconds"] for run in runs if run["way"] == way)
-        for way in (SCRIPT_METHOD, STACK_METHOD)
+        for way in dict.fromkeys(run["way"] for run in runs)
     }
     script_ratio = gaps[STACK_METHOD]["median"] / gaps[SCRIPT_METHOD]["median"]
     stack = [run for run in runs if run["way"] == STACK_METHOD]
@@ -94,6 +94,7 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
         "megabytes": megabytes,
         "rounds": len(stack),
         "gaps": gaps,
+        "releases": [way for way in gaps if way not in {SCRIPT_METHOD, STACK_METHOD, KMS_KEY_METHOD}],
         "script_ratio": script_ratio,
         "command_seconds": compute_spread(run["seconds"] for run in stack),
         "function_cpu_seconds": cpu_seconds,

@@ -150,6 +150,23 @@ def test_restore_reports_the_ratio_of_the_gaps_and_a_lack_of_memory(
     assert marker in PAGE_FILE.read_text(encoding="utf-8")
 
 
+def test_restore_of_an_earlier_release_is_reported_beside_the_figures_of_the_current_one() -> None:
+    profile = {step: {"seconds": 2, "function_cpu_seconds": 1, "server_cpu_seconds": 0.5} for step in STEPS}
+    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 100, "profile": profile, "log": []}
+    case = {"members": 3, "megabytes": 200, "seconds": 16}
+    restores = summarize_restore_measurements(
+        [
+            {**case, "way": SCRIPT_METHOD, "gap_seconds": 2},
+            *({**case, "way": way, "gap_seconds": 4, **usage} for way in (STACK_METHOD, KMS_KEY_METHOD)),
+            *({**case, "way": "0.14.0", "gap_seconds": gap} for gap in (5, 9, 6)),
+        ]
+    )
+    assert [line for line in render_analysis({"restores": restores}) if "release" in line] == [
+        "In the same run, release 0.14.0 had a gap of 6.0 (5.0 to 9.0) s with 3 x 200 MB."
+    ]
+    assert (restores[0]["rounds"], restores[0]["script_ratio"]) == (1, 2)
+
+
 def test_restore_with_a_key_is_compared_with_the_command_without_one() -> None:
     common = {"members": 3, "megabytes": 200, "function_peak_megabytes": 100, "profile": {}, "log": []}
     figures = {SCRIPT_METHOD: (2, 0, 0), STACK_METHOD: (4, 20, 3), KMS_KEY_METHOD: (5, 22, 6)}
