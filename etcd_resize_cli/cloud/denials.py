@@ -17,7 +17,7 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
-from etcd_resize.model.denials import remove_encoded_message
+from etcd_resize.model.denials import sanitize_aws_message
 from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
@@ -63,7 +63,7 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
     # A server error means that AWS has denied a call of the service, as when Lambda starts a function.
     if error.get("Code") not in ACCESS_DENIED_CODES or is_outage_error(ClientError(parsed, model.name)):
         return
-    message = remove_encoded_message(error.get("Message") or "Access denied")
+    message = sanitize_aws_message(error.get("Message") or "Access denied")
     if match := IAM_MESSAGE_PATTERN.search(message):
         action, resource = match.groups("")
     else:

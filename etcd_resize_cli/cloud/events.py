@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import chain, pairwise
 from typing import Any
 
-from etcd_resize.model.denials import remove_encoded_message
+from etcd_resize.model.denials import sanitize_aws_message
 from etcd_resize.model.stack_status import Phase, StackStatus
 
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
@@ -97,7 +97,7 @@ def filter_root_cause_failure_events(events: Iterable[StackEvent]) -> Iterator[S
 
 def extract_error_message(event: StackEvent) -> str:
     """Return the custom resource's own error message from an event, or else CloudFormation's whole reason."""
-    reason = remove_encoded_message(str(event.get("ResourceStatusReason", "")))
+    reason = sanitize_aws_message(str(event.get("ResourceStatusReason", "")))
     match = CUSTOM_RESOURCE_MESSAGE_PATTERN.search(reason)
     return match[1] if match else reason
 

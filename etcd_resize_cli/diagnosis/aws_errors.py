@@ -33,6 +33,10 @@ class Advice:
 _GRANT_LINK = "[get the call allowed](../incidents/missing-permission.md)"
 AWS_ERROR_ADVICE = (
     Advice(
+        ("must have values",),
+        "A new stack needs `VpcId` and `SubnetIds`. Also set `RouteTableIds` and `ClientCidr`.",
+    ),
+    Advice(
         ("already has a route with destination-prefix-list-id",),
         "These route tables already have an S3 gateway endpoint, perhaps from an earlier stack. Deploy again with"
         " `'RouteTableIds=\"\"'`.",
@@ -53,6 +57,10 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("has already been associated with the hosted zone",),
         "The VPC has a zone of this name. Choose another `Domain`, or delete the zone if no stack uses it.",
+    ),
+    Advice(
+        ("instance … may not be terminated",),
+        "**Do not lift its protection**, because it may hold the only current data. Follow `etcd-resize status`.",
     ),
     Advice(
         ("has a dependent object",),
@@ -136,7 +144,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("No changes to deploy",),
-        "The parameters have these values already, or a name is misspelled: `sam` ignores unknown names."
+        "Nothing differs, or a parameter is misspelled: `sam` ignores unknown names."
         " `etcd-resize deploy` reports them.",
     ),
     Advice(
@@ -219,8 +227,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("TooManyRequestsException",),
-        "The account's limit of concurrent Lambda executions is too low. In the Service Quotas console, choose"
-        " AWS Lambda and **Concurrent executions**.",
+        "The account's limit of concurrent Lambda executions is too low. In Service Quotas, choose AWS Lambda and"
+        " **Concurrent executions**.",
         applies_at_runtime=True,
     ),
     Advice(
@@ -342,10 +350,10 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("VcpuLimitExceeded", "more vCPU capacity than your current vCPU limit"),
-        "A `t4g.small` has two vCPUs, a new account can have five, and a replacement needs them for the old and"
-        " the new instance. If the first deploy failed, run `etcd-resize deploy`, which prints a command that suits"
-        " your account, or deploy with `ClusterSize=1`. If a replacement failed, replace one member at a"
-        " time. Or request twice the cluster's vCPUs: in the Service Quotas console, choose Amazon EC2 and **Running"
-        " On-Demand Standard instances**.",
+        "A `t4g.small` has two vCPUs, and a new account can have five. If the first deploy failed, run"
+        " `etcd-resize deploy`, which prints a command that suits your account, or deploy with `ClusterSize=1`."
+        " If a growth failed, choose a smaller `ClusterSize`."
+        " A replacement runs both instances, so replace one member at a time. Or request twice the vCPUs of the"
+        " planned size: in Service Quotas, choose Amazon EC2 and **Running On-Demand Standard instances**.",
     ),
 )

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.model.denials import sanitize_aws_message
 from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.cloud import denials
 from etcd_resize_cli.cloud.account import Account
@@ -46,7 +47,7 @@ def _iter_leftovers(account: Account, stack_id: str) -> Iterator[Leftover]:
     for resource in list_stack_resources(account.client("cloudformation"), stack_id):
         resource_type, physical_id = resource["ResourceType"], resource.get("PhysicalResourceId", "")
         has_failed = resource["ResourceStatus"] == StackStatus.DELETE_FAILED
-        reason = resource.get("ResourceStatusReason") or "its deletion has failed"
+        reason = sanitize_aws_message(resource.get("ResourceStatusReason", "")) or "its deletion has failed"
         yield Leftover(resource_type, physical_id, reason if has_failed else "")
         if resource_type == STACK_RESOURCE_TYPE and physical_id:
             yield from _iter_leftovers(account, physical_id)

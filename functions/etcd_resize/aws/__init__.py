@@ -31,7 +31,7 @@ from etcd_resize.errors import (
     Retryable,
     Unavailable,
 )
-from etcd_resize.model.denials import DenialHint, build_denial, remove_encoded_message
+from etcd_resize.model.denials import DenialHint, build_denial, sanitize_aws_message
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.stack_status import StackStatus
 
@@ -261,5 +261,5 @@ def format_aws_error(exception: Exception) -> str:
     """Return the code and the message of an AWS error, for the end of an error message."""
     if isinstance(exception, ClientError):
         error = exception.response.get("Error", {})
-        return remove_encoded_message(f"{error.get('Code', 'error')}: {error.get('Message', '')}")
+        return sanitize_aws_message(f"{error.get('Code', 'error')}: {error.get('Message', '')}")
     return str(exception)

@@ -303,7 +303,13 @@ class Gateway:
         self._call(operations.AddMemberAsLearner(peer_url))
 
     def promote(self, member: Member) -> None:
-        """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
+        """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader.
+
+        The member becomes an endpoint, so that the cluster stays reachable if the initial endpoints fail. That
+        happens first, because the response to a successful promotion can be lost.
+        """
+        endpoints = dict.fromkeys((*self._access.endpoints, *member.client_urls))
+        self._access = replace(self._access, endpoints=tuple(endpoints))
         try:
             self._call(operations.PromoteLearner(member, self._required_index_by_learner.get(member.id, 0)))
         except LearnerBehind as error:

@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from etcd_resize.errors import DENIAL_REMEDY, Problem
 
 _ENCODED_MESSAGE_PATTERN = re.compile(r"\.? ?Encoded authorization failure message: ?[\w+/=-]*")
+_LIFT_PROTECTION_PATTERN = re.compile(
+    r" ?Modify its '?disableApi\w+'? instance attribute(?: and try again)?\.?"
+)
 
 
 @dataclass(frozen=True)
@@ -61,9 +64,13 @@ COMMON_HINTS = (OUTDATED_BOUNDARY, DOMAIN_OUTSIDE_PREFIX, WITHOUT_DNS, WITHOUT_E
 """The hints that hold wherever a function has made the call."""
 
 
-def remove_encoded_message(message: str) -> str:
-    """Remove the long token that EC2 appends to a denial, which only an administrator can decode."""
-    return _ENCODED_MESSAGE_PATTERN.sub("", message)
+def sanitize_aws_message(message: str) -> str:
+    """Remove the parts of an error message of AWS that must not be passed on to the user.
+
+    EC2 appends a long token to a denial, which only an administrator can decode. It also advises lifting the
+    protection of an instance, although that instance may be a voter with the only current data.
+    """
+    return _LIFT_PROTECTION_PATTERN.sub("", _ENCODED_MESSAGE_PATTERN.sub("", message))
 
 
 def select_hints(message: str, hints: Iterable[DenialHint]) -> list[DenialHint]:

@@ -9,6 +9,7 @@ import pytest
 
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, EtcdResizeError
 from etcd_resize.model.denials import build_denial
+from etcd_resize_cli.cloud.events import extract_error_message
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.aws_errors import Advice
 from tests.support.fakes.stack import FakeStack
@@ -190,3 +191,22 @@ def test_log_group_of_an_earlier_stack_has_a_way_out_without_its_deletion() -> N
         "Resource of type 'AWS::Logs::LogGroup' with identifier '/aws/lambda/etcd-etcd-net' already exists."
     )
     assert "give the new stack another name" in look_up_remedy(message).remedy
+
+
+@pytest.mark.parametrize("attribute", ["disableApiStop", "disableApiTermination"])
+def test_advice_to_lift_a_protection_is_replaced_with_a_warning(attribute: str) -> None:
+    refusal = "The instance 'i-1' may not be terminated."
+    reason = f"{refusal} Modify its '{attribute}' instance attribute and try again."
+    assert extract_error_message({"ResourceStatusReason": reason}) == refusal
+    assert look_up_remedy(refusal).remedy.startswith("Do not lift its protection")
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("VcpuLimitExceeded", "If a growth failed, choose a smaller ClusterSize"),
+        ("Parameters: [VpcId, SubnetIds] must have values", "RouteTableIds and ClientCidr"),
+    ],
+)
+def test_advice_names_the_parameter_to_change(message: str, expected: str) -> None:
+    assert expected in look_up_remedy(message).remedy
