@@ -1,6 +1,6 @@
 """Implement the Lambda function ``NetworkProvider``, which handles the custom resources for the network.
 
-    Custom::EtcdVpcGuard           refuses to move the stack to another VPC, and lists each of its subnets once
+    Custom::EtcdVpcGuard           refuses another VPC and a new stack without a route to S3, and lists each subnet once
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
     Custom::EtcdNames              owns the records of one member, and deletes them unless it may still vote
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
@@ -134,7 +134,8 @@ def handler(event: object, context: Any) -> None:
 def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     """Handle an event of ``Custom::EtcdVpcGuard``, and raise Refused if it moves the stack to another VPC.
 
-    The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
+    The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted. The creation of a
+    stack is also refused if its subnets cannot reach S3.
 
     The attribute ``DistinctSubnetIds`` contains the subnets of the proxy function. ``SubnetIds`` repeats a subnet
     if members share it, and AWS does not document whether Lambda accepts that.
@@ -148,8 +149,30 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     if problem := vpc.find_vpc_change_problem(current, requested):
         raise Refused.from_problem(problem)
     # The template of release 0.7 lacks this property.
-    subnets = dict.fromkeys(subnet.strip() for subnet in properties.get("SubnetIds", ()))
-    return ResourceResponse(current, {"DistinctSubnetIds": ",".join(subnets)})
+    subnets = [subnet.strip() for subnet in properties.get("SubnetIds", ())]
+    if request["RequestType"] == "Create" and subnets:
+        _check_new_stack_reaches_s3(request["StackId"], subnets)
+    return ResourceResponse(current, {"DistinctSubnetIds": ",".join(dict.fromkeys(subnets))})
+
+
+def _check_new_stack_reaches_s3(stack_id: str, subnets: Sequence[str]) -> None:
+    """Raise Refused if a stack is being created in subnets that certainly cannot reach S3.
+
+    ``Settings`` tests the real connection, and so decides if AWS does not answer here. But that test needs the proxy
+    function, which takes Lambda many minutes to attach to the VPC and to detach again.
+    """
+    try:
+        stack = Stacks().describe(stack_id)
+        if not vpc.is_new_stack_that_needs_s3(stack):
+            return
+        tables = NetworkInterfaces().find_route_tables_without_s3(
+            {*subnets}, stack_id.split(":")[4], public=False
+        )
+    except Refused as reason:
+        logger.warning("cannot check whether the subnets reach S3: %s", reason)
+        return
+    if problem := vpc.find_new_stack_route_problem(stack_id, stack.parameters, subnets, tables):
+        raise Refused.from_problem(problem)
 
 
 def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:

@@ -64,7 +64,7 @@ def check_urls_reachable(urls: Iterable[str]) -> None:
                 ) from error
             subnets = f"from the subnets {os.environ['SUBNETS']}"
             if _PRESIGNED_URL_MARKER in url:
-                remedy = "set RouteTableIds as etcd-resize vpc prints them, or correct the policy of their S3 endpoint"
+                remedy = "set RouteTableIds to their route tables, or correct the policy of their S3 endpoint"
                 raise Refused(f"new instances cannot read the bucket {subnets} ({error})", remedy) from error
             remedy = (
                 "set SubnetIds to private subnets with a NAT gateway, or PublicAddresses=on in public ones"

@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.stack_description import parse_stack_name
+from etcd_resize.model.stack_description import StackDescription, parse_stack_name
+from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.text import format_command
 
 Ec2Description: TypeAlias = Mapping[str, Any]
 
@@ -66,6 +68,55 @@ def _may_lead_to_s3(route: Ec2Description, *, public: bool) -> bool:
         or gateway == "local"
         or (gateway.startswith("igw-") and not public)
         or (gateway.startswith("vpce-") and route.get("DestinationPrefixListId"))
+    )
+
+
+def is_new_stack_that_needs_s3(stack: StackDescription) -> bool:
+    """Return whether a stack is being created, and certainly fails unless its subnets reach S3.
+
+    The parent of a nested stack may still be creating an endpoint or a route. Members that get etcd from another
+    source than the stack's bucket can start without S3.
+    """
+    parameters = stack.parameters
+    return (
+        stack.status == StackStatus.CREATE_IN_PROGRESS
+        and not stack.parent
+        and {"ClusterSize", "RouteTableIds", "EtcdVersion"} <= parameters.keys()
+        and parameters.get("Dialect") == "cloud-init"
+        and parameters["EtcdVersion"].strip().lower() != "distribution"
+        and not any(parameters.get(name) for name in ("BaseUserData", "EtcdRelease", "EtcdImage"))
+    )
+
+
+def find_new_stack_route_problem(
+    stack_id: str, parameters: Mapping[str, str], subnets: Sequence[str], tables_without_s3: Mapping[str, str]
+) -> Problem | None:
+    """Return a problem if the proxy function or a member of a new stack cannot reach S3, or otherwise None.
+
+    ``tables_without_s3`` maps each subnet whose private addresses cannot reach S3 to its route table. The stack
+    has yet to add its endpoint to the tables in ``RouteTableIds``. The proxy function may run in any of the subnets,
+    and never has a public address.
+    """
+    named_tables = parameters["RouteTableIds"].replace(",", " ").split()
+    cut_off = {
+        subnet: table
+        for subnet in subnets
+        if (table := tables_without_s3.get(subnet)) and table not in named_tables
+    }
+    blocks_proxy = bool(cut_off) and all(subnet in cut_off for subnet in subnets)
+    blocks_member = parameters.get("PublicAddresses") != "on" and any(
+        subnet in cut_off for subnet in subnets[: int(parameters["ClusterSize"])]
+    )
+    if not (blocks_proxy or blocks_member):
+        return None
+    tables = ",".join(dict.fromkeys((*named_tables, *cut_off.values())))
+    region = stack_id.split(":")[3]
+    deletion = format_command("sam", "delete", "--stack-name", parse_stack_name(stack_id), "--region", region)
+    return Problem(
+        "refused",
+        f"there is no route to S3 from {', '.join(cut_off)}",
+        f"first delete the failed stack ({deletion}). Then deploy again with RouteTableIds={tables} and your other"
+        " parameters, which adds a free S3 endpoint",
     )
 
 

@@ -90,6 +90,28 @@ def test_subnet_without_s3_is_refused_or_reported_and_the_advice_works(
     ec2.delete_subnet(SubnetId=subnet)  # Later tests would choose it, because it is private.
 
 
+@pytest.mark.usefixtures("without_endpoint")
+def test_advice_leads_from_the_required_parameters_to_a_cluster_that_admits_clients(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "bare")
+    refused = world.deploy(1, RouteTableIds="", ClientCidr="")
+    events = playground.client("cloudformation").describe_stack_events(StackName="bare")["StackEvents"]
+    assert "Inside" not in {event["LogicalResourceId"] for event in events}
+    advice = re.search(r"\((sam delete .+?)\).* RouteTableIds=(\S+)", refused.reason)
+    assert advice, refused.reason
+    playground.run_command(*advice[1].split(), timeout=300, answers="y\n" * 3)
+    world.resize(1, RouteTableIds=advice[2], ClientCidr="")
+
+    desk = DocShell(world, tmp_path)
+    assert "set ClientCidr" in playground.get_outputs("bare")["Warnings"]
+    assert "set ClientCidr" in desk.run_commands(["etcd-resize status"])
+    world.resize(1, ClientCidr=playground.get_required_parameters()["ClientCidr"])
+    assert playground.get_outputs("bare")["Warnings"] == "none"
+    assert " is fine" in desk.run_commands(["etcd-resize status"])
+    world.delete()
+
+
 def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_internet(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:

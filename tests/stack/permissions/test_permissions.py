@@ -46,7 +46,6 @@ UNUSED_PERMISSIONS = {
         "",
     ): "on the instance: AWS may ask for it once the interface is attached",
     ("ec2:DeleteTags", ""): "only when an update clears RouteTableIds",
-    ("ec2:DescribeVpcEndpoints", ""): "only with RouteTableIds",
     ("ec2:AssignPrivateIpAddresses", ""): USED_BY_LAMBDA,
     ("ec2:CreateNetworkInterface", ""): USED_BY_LAMBDA,
     ("ec2:DeleteNetworkInterface", ""): USED_BY_LAMBDA,
@@ -58,8 +57,6 @@ UNUSED_PERMISSIONS = {
 
 Each key is an action and the objects to which it applies.
 """
-SUBNET_MOVE_PERMISSIONS = {("ec2:DescribeRouteTables", ""), ("cloudformation:DescribeStacks", "")}
-"""The permissions that the network function uses only if ``SubnetIds`` changes."""
 
 
 @pytest.mark.usefixtures("with_endpoint")  # Otherwise, the network function gets further permissions.
@@ -92,13 +89,14 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         retries = {("route53:ChangeResourceRecordSets", "")} if name == "Health" else set()
         if name == "Health" and not playground.in_vpc_prefix:  # Without a name server, no name is checked.
             retries.add(("route53:ListResourceRecordSets", ""))
-        moves = SUBNET_MOVE_PERMISSIONS if name == "Network" else set()
+        # The network function looks up the subnets of a new stack itself.
+        lookups = {("ec2:DescribeSubnets", "")} if name == "Network" else set()
         fencing = (
             {("ec2:DescribeInstanceStatus", "")} if name == "Health" else set()
         )  # Only after a recovery.
         # These are for SnapshotKeyArn. The provider's also cover the key of the certificates.
         keys = {grant for grant in granted if grant[1] == "key/*" and name != "Provider"}
-        assert unused == UNUSED_PERMISSIONS.keys() & granted | retries | moves | fencing | keys, name
+        assert unused == UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 
