@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -22,7 +22,7 @@ from etcd_resize.model.stack_status import StackStatus, WayOut
 from etcd_resize_cli.cloud import denials, dns_records, image_parameter, security_groups
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.security_rules import Rule
+from etcd_resize_cli.cloud.security_rules import RuleAudit
 from etcd_resize_cli.cloud.stacks import (
     Stack,
     fetch_processed_template,
@@ -137,8 +137,7 @@ class Inventory:
     deleted_image_parameter: image_parameter.DeletedParameter | None = None
     """The image's SSM parameter, if it is deleted. It is not a stack resource, and snapshots and recovery work
     without it."""
-    missing_rules: tuple[Rule, ...] = ()
-    """The rules that the stack's security groups lack."""
+    rule_audit: RuleAudit = field(default_factory=RuleAudit)
     domain: dns_records.DomainRecords | None = None
     """The DNS records, or None if there are none or they cannot be read. Only the voters show which are right."""
 
@@ -227,7 +226,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         )
         template = template_future.result()
         physical_ids = {resource.logical_id: resource.physical_id for resource in resources}
-        rules_future = pool.submit(security_groups.find_missing_rules, account, stack, template, physical_ids)
+        rules_future = pool.submit(security_groups.audit_rules, account, stack, template, physical_ids)
         artifacts = {
             resource: get_artifact_location(template["Resources"].get(resource.logical_id, {}))
             for resource in resources
@@ -277,7 +276,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             *watch_inventory.missing_artifacts,
         ),
         tuple(fault for fault in faults if isinstance(fault, Damage)),
-        missing_rules=rules_future.result(),
+        rule_audit=rules_future.result(),
         domain=None
         if isinstance(records, str)
         else dns_records.build_domain_records(stack, members, records),

@@ -1,4 +1,4 @@
-"""Query EC2 for the rules of a stack's security groups, to find those that were deleted outside CloudFormation."""
+"""Query EC2 for the rules of a stack's security groups, to find the traffic that they should allow and do not."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ from etcd_resize_cli.cloud.security_rules import (
     AddressRanges,
     Direction,
     Rule,
+    RuleAudit,
     is_rule_missing,
     list_required_rules,
+    may_admit_clients,
     parse_permission,
 )
 from etcd_resize_cli.cloud.stacks import Stack
@@ -32,24 +34,24 @@ LOOKUP_ERRORS = (BotoCoreError, ClientError, CommandError, KeyError, ValueError)
 """The errors of a failed call, of an incomplete response, and of a template that this release cannot evaluate."""
 
 
-def find_missing_rules(
+def audit_rules(
     account: Account, stack: Stack, template: Mapping[str, Any], physical_ids: Mapping[str, str]
-) -> tuple[Rule, ...]:
-    """Return the rules that the stack's security groups are known to lack. A failed lookup proves none missing.
+) -> RuleAudit:
+    """Check whether the stack's security groups lack a rule, or admit no client. A failed lookup proves neither.
 
     The required rules come from the deployed ``template``, because they differ between releases. ``physical_ids`` has
     the stack's resources by logical ID. If the groups are intact, this function makes a single call.
     """
     groups = {physical_ids[name]: name for name in (MEMBER_GROUP, FUNCTION_GROUP) if name in physical_ids}
     if not groups:
-        return ()
+        return RuleAudit()
     evaluator = TemplateEvaluator(template, {**stack.parameters, **physical_ids, "AWS::NoValue": ""})
     try:
         required, actual = list_required_rules(evaluator, groups), _fetch_rules(account, groups)
     except LOOKUP_ERRORS as error:
         if isinstance(error, BotoCoreError | ClientError):
             denials.record_failure("check the rules of the security groups", error)
-        return ()
+        return RuleAudit()
     # The addresses of a peer matter only if the rules do not allow it wherever it is.
     anywhere = {str(rule.peer): [ALL_ADDRESSES] for rule in required}
     suspects = [
@@ -59,9 +61,13 @@ def find_missing_rules(
         and is_rule_missing(rule, actual[rule.group, rule.direction], anywhere)
     ]
     ranges = _fetch_address_ranges(account, stack, suspects) if suspects else {}
-    return tuple(
+    missing = tuple(
         rule for rule in suspects if is_rule_missing(rule, actual[rule.group, rule.direction], ranges)
     )
+    member_group = physical_ids.get(MEMBER_GROUP, "")
+    inbound = actual.get((member_group, "ingress"))
+    admits_no_client = inbound is not None and not may_admit_clients([*required, *inbound], groups)
+    return RuleAudit(missing, member_group if admits_no_client else "")
 
 
 def _fetch_rules(account: Account, groups: Collection[str]) -> dict[tuple[str, Direction], list[Rule]]:

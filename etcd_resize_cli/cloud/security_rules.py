@@ -6,11 +6,12 @@ addresses are unknown, such as one with a prefix list, may allow them, and is th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Network, collapse_addresses
 from typing import Any, Literal
 
+from etcd_resize.model.membership import CLIENT_PORT
 from etcd_resize_cli.templates import TemplateEvaluator
 
 SECURITY_GROUP_TYPE, INGRESS_RULE_TYPE = "AWS::EC2::SecurityGroup", "AWS::EC2::SecurityGroupIngress"
@@ -35,6 +36,24 @@ class Rule:
     """An address range, the ID of a security group or of a prefix list, or ``S3_PEER``."""
     peer_name: str = ""
     """The logical ID of the peer, if it is one of the stack's own security groups."""
+
+
+@dataclass(frozen=True)
+class RuleAudit:
+    """What is known to be wrong with the rules of a stack's security groups."""
+
+    missing: tuple[Rule, ...] = ()
+    """The required rules that the groups lack."""
+    group_without_clients: str = ""
+    """The ID of the members' group, if neither the template nor the user has given it a rule for clients."""
+
+
+def may_admit_clients(rules: Iterable[Rule], own_groups: Collection[str]) -> bool:
+    """Return whether any of these rules opens etcd's client port to a peer outside the stack's ``own_groups``."""
+    return any(
+        rule.direction == "ingress" and CLIENT_PORT in rule.ports and rule.peer not in own_groups
+        for rule in rules
+    )
 
 
 def list_required_rules(template: TemplateEvaluator, groups: Mapping[str, str]) -> list[Rule]:

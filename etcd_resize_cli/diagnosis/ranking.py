@@ -61,6 +61,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         # With an expired CA, the other findings are its symptoms, and their remedies would contradict the way out.
         return [dead_end] if dead_end.kind == "ca-expired" else [dead_end, *others]
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
+    findings += network.check_clients_are_admitted(situation)
     findings += stack.check_zone_tolerance(situation)
     findings += stack.check_alarm_topic(situation)
     findings += stack.check_snapshot_rate(situation.parameters)

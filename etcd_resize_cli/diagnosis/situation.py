@@ -58,6 +58,8 @@ class Situation:
     """How the DNS records differ from the desired ones. ``resource_problems`` describes that."""
     missing_rules: Sequence[Rule] = ()
     """The rules that the stack's security groups are known to lack."""
+    group_without_clients: str = ""
+    """The ID of the members' security group, if it is known to admit no client and no parameter names one."""
     outdated_role: Problem | None = None
     """The problem to report if the service role is known to be older than the stack's release."""
     failed_zones: Collection[str] = ()

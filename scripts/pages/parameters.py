@@ -99,7 +99,9 @@ def render_page(template: Mapping[str, Any]) -> str:
 def _render_default_and_description_cells(parameter: Mapping[str, Any]) -> str:
     """Return the Markdown table cells that show a parameter's default value and its description."""
     text = " ".join(parameter["Description"].split())
-    default = f"`{parameter['Default']}`" if parameter.get("Default", "") != "" else ""
+    default = "required"
+    if "Default" in parameter:
+        default = f"`{parameter['Default']}`" if parameter["Default"] != "" else ""
     return f"{default} | {f'{text} {_describe_constraints(parameter, text)}'.rstrip().replace('|', '&#124;')}"
 
 

@@ -33,6 +33,17 @@ def check_client_rules(situation: Situation) -> Iterator[Finding]:
         yield _build_finding(rules, situation, remedy, Severity.WARNING)
 
 
+def check_clients_are_admitted(situation: Situation) -> Iterator[Finding]:
+    """Warn if no rule admits clients. There is no command, because only the user knows where the clients are."""
+    if group := situation.group_without_clients:
+        yield Finding(
+            "security-group",
+            f"the members' security group {group} admits no client",
+            "set ClientCidr to the clients' addresses, or ClientSecurityGroupId to their security group",
+            severity=Severity.WARNING,
+        )
+
+
 def _build_finding(rules: Sequence[Rule], situation: Situation, remedy: str, severity: Severity) -> Finding:
     text = "; ".join(
         f"the security group {group} has no rule for "

@@ -49,15 +49,18 @@ def follow_advice(world: FaultWorld, log: Callable[[str], None]) -> None:
 
 
 def _is_fine(world: FaultWorld, status_output: str) -> bool:
-    """Return whether the stack is as healthy as its size allows."""
-    return f"{world.stack} is fine: " in status_output or _warns_only_of_size(world)
+    """Return whether the stack is as healthy as its parameters allow."""
+    return f"{world.stack} is fine: " in status_output or _warns_only_of_parameters(world)
 
 
-def _warns_only_of_size(world: FaultWorld) -> bool:
-    """Return whether the only warning is that the size, which the history has chosen, depends on one zone."""
+def _warns_only_of_parameters(world: FaultWorld) -> bool:
+    """Return whether the only warnings are about the history's choices: a size that needs one zone, or no clients."""
     status = world.run_shell_line(f"etcd-resize --stack {world.stack} status --json 2>/dev/null")
     findings = json.loads(status.stdout)["diagnosis"] if status.returncode == 0 else []
-    return [finding["kind"] for finding in findings if finding["severity"] != "notice"] == ["zone"]
+    kinds = sorted(finding["kind"] for finding in findings if finding["severity"] != "notice")
+    if kinds in (["security-group"], ["security-group", "zone"]):
+        return not world.get_parameter("ClientCidr")
+    return kinds == ["zone"]
 
 
 def _wait_for_verdict(world: FaultWorld) -> str:

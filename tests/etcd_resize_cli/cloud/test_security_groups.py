@@ -11,9 +11,9 @@ import pytest
 import yaml
 from botocore.exceptions import ClientError, EndpointConnectionError
 
-from etcd_resize_cli.cloud.security_groups import find_missing_rules
+from etcd_resize_cli.cloud.security_groups import audit_rules
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.templates import TemplateLoader
+from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
 from scripts.interface.files import list_release_archives
 from tests.support.account.fake_account import FakeAccount
@@ -96,7 +96,7 @@ def create_account(
 
 def list_blocked_peers(account: FakeAccount, archive: Path | None = None) -> list[str]:
     stack = Stack("etcd", "etcd", "UPDATE_COMPLETE", PARAMETERS, {})
-    rules = find_missing_rules(account.connect(), stack, read_template(archive), PHYSICAL_IDS)
+    rules = audit_rules(account.connect(), stack, read_template(archive), PHYSICAL_IDS).missing
     return [str(rule.peer) for rule in rules]
 
 
@@ -173,3 +173,38 @@ def test_any_address_range_may_include_subnets_that_cannot_be_read(error: Except
     )
     with_range.responses["describe_subnets"] = without_range.responses["describe_subnets"] = error
     assert (list_blocked_peers(with_range), list_blocked_peers(without_range)) == ([], [MEMBERS])
+
+
+@pytest.mark.parametrize(
+    ("client_cidr", "added", "is_reported"),
+    [
+        ("", [], True),
+        ("", [allow("sg-prometheus", 2381), allow("10.0.0.0/8", 2379, protocol="udp")], True),
+        ("", [allow("10.1.0.0/16", 2379)], False),
+        ("", [allow("sg-own", 2000, 3000)], False),
+        ("", [allow("pl-1", 2379)], False),
+        ("", [ALLOW_ALL], False),
+        ("", None, False),  # EC2 has omitted the rules.
+        ("10.9.0.0/16", [], False),  # This is reported as a missing rule.
+    ],
+)
+def test_real_rules_decide_whether_no_client_is_admitted(
+    account: FakeAccount, client_cidr: str, added: list[Permission] | None, *, is_reported: bool
+) -> None:
+    rules = (
+        {} if added is None else {"IpPermissions": [INBOUND_RULES[FUNCTIONS], INBOUND_RULES[MEMBERS], *added]}
+    )
+    account.responses["describe_security_groups"] = {"SecurityGroups": [{"GroupId": MEMBERS, **rules}]}
+    parameters = PARAMETERS | {"ClientCidr": client_cidr, "ClientSecurityGroupId": ""}
+    stack = Stack("etcd", "etcd", "UPDATE_COMPLETE", parameters, {})
+    audit = audit_rules(account.connect(), stack, read_template(), PHYSICAL_IDS)
+    assert audit.group_without_clients == (MEMBERS if is_reported else "")
+
+
+@pytest.mark.parametrize("parameter", ["", "ClientCidr", "ClientSecurityGroupId"])
+def test_output_warns_unless_a_parameter_admits_clients(parameter: str) -> None:
+    values = {"ClientCidr": "", "ClientSecurityGroupId": "", parameter: "set", "Cluster.Warnings": "others"}
+    template = read_template()
+    warnings = TemplateEvaluator(template, values).evaluate(template["Outputs"]["Warnings"]["Value"])
+    assert warnings.endswith("others")
+    assert ("set ClientCidr" in warnings) == (not parameter)

@@ -72,3 +72,10 @@ def test_rule_for_a_client_does_not_hide_the_command_for_an_outage(scenario: str
     assert (
         run_status(build_scenario_report(scenario), PROMETHEUS_RULE)["next"] == FAILURE_SCENARIOS[scenario][1]
     )
+
+
+def test_cluster_without_clients_gets_a_warning_and_no_command() -> None:
+    verdict = judge_cluster(parse_situation(build_scenario_report("nothing"), group_without_clients="sg-1"))
+    document = build_status_document("etcd", verdict)
+    assert (verdict.is_healthy, document["next"]) == (True, "")
+    assert "sg-1 admits no client: set ClientCidr" in document["warnings"][0]
