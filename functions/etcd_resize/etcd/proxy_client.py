@@ -207,7 +207,20 @@ class Gateway:
 
         Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        return self._remember_client_urls(self._call(operations.ReadView()))
+        return self._remember_client_urls(self._observe(operations.ReadView()))
+
+    def _observe(self, request: operations.EtcdOperation[ResponseT]) -> ResponseT:
+        """Send a request for the view. If it fails, later calls also ask the members of the last view.
+
+        The proxy function forgets the members that it has discovered when Lambda restarts it. The endpoints do not
+        change before a failure, because each change makes that function open new connections.
+        """
+        try:
+            return self._call(request)
+        except Retryable:
+            known_urls = dict.fromkeys((*self._access.endpoints, *self._last_client_urls))
+            self._access = replace(self._access, endpoints=tuple(known_urls))
+            raise
 
     def _remember_client_urls(self, view: ClusterView) -> ClusterView:
         self._last_client_urls = tuple(url for member in view.members for url in member.client_urls)
@@ -223,7 +236,7 @@ class Gateway:
         targets = tuple(identities)
         if not targets:
             return self.view(), {}
-        view, statuses = self._call(operations.ReadViewAndStatuses(targets))
+        view, statuses = self._observe(operations.ReadViewAndStatuses(targets))
         return self._remember_client_urls(view), dict(zip(targets, statuses, strict=True))
 
     def examine(self, cluster_id: int, key: str, value: str) -> ClusterExamination:
@@ -303,13 +316,7 @@ class Gateway:
         self._call(operations.AddMemberAsLearner(peer_url))
 
     def promote(self, member: Member) -> None:
-        """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader.
-
-        The member becomes an endpoint, so that the cluster stays reachable if the initial endpoints fail. That
-        happens first, because the response to a successful promotion can be lost.
-        """
-        endpoints = dict.fromkeys((*self._access.endpoints, *member.client_urls))
-        self._access = replace(self._access, endpoints=tuple(endpoints))
+        """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
         try:
             self._call(operations.PromoteLearner(member, self._required_index_by_learner.get(member.id, 0)))
         except LearnerBehind as error:
@@ -329,6 +336,7 @@ class Gateway:
         known_urls = dict.fromkeys((*self._access.endpoints, *self._last_client_urls))
         if endpoints := tuple(url for url in known_urls if url not in member.client_urls):
             self._access = replace(self._access, endpoints=endpoints)
+        self._last_client_urls = ()  # A failed view must not make the removed member an endpoint again.
         self._call(operations.Remove(member, drain))
 
     def drain(self, member: Member, identity: Identity) -> None:
