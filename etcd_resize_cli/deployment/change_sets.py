@@ -26,6 +26,7 @@ from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import denials, image_parameter, networks, outages
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
 from etcd_resize_cli.cloud.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import (
@@ -478,6 +479,15 @@ class StackChanger:
         if stack and "TemplateURL" in request and (change := find_release_change(self.account, stack)):
             yield f"release, with the code of the functions and their layers: {' → '.join(change)}"
 
+    def _fetch_absent_members(self, stack: Stack, requested: Mapping[str, str]) -> list[str]:
+        """Return the stack's members that etcd is known not to list, if an update changes any members."""
+        before, after = stack.parameters, stack.parameters | requested
+        is_resize = before.has_size and after.has_size and before.size != after.size
+        if not (is_resize or risks.list_replaced_members(stack, requested)):
+            return []
+        report = fetch_report_or_empty(lambda: fetch_health_report(self.account, stack))
+        return report.list_affected_members("stray")
+
     def _print_preview_and_delete_change_set(
         self,
         stack: Stack,
@@ -510,8 +520,9 @@ class StackChanger:
             release_files.load_template(),
             release_files.load_template("watch.yaml"),
         )
+        absent = self._fetch_absent_members(stack, requested) if before else []
         for line in (
-            *preview.summarize_changes(before, before | requested, changes),
+            *preview.summarize_changes(before, before | requested, changes, absent),
             *setting_changes,
             preview.format_cost_estimate(before, before | requested, main_template, watch_template),
             f"This was a dry run: {unchanged}.",

@@ -26,13 +26,19 @@ NEW_MEMBER_ONLY_PARAMETERS = {
 
 
 def summarize_changes(
-    before: StackParameters, after: StackParameters, changes: Sequence[ResourceChange]
+    before: StackParameters,
+    after: StackParameters,
+    changes: Sequence[ResourceChange],
+    absent: Collection[str] = (),
 ) -> Iterator[str]:
     """Yield lines that describe the changes to members, parameters and other resources.
 
-    ``before`` holds the current parameters, and is empty for a new stack.
+    ``before`` holds the current parameters, and is empty for a new stack. ``absent`` names the stack's members that
+    etcd does not list, as after a removal by hand.
     """
-    yield from _describe_member_changes(before, after, changes) or ["no member joins, leaves or is replaced"]
+    yield from _describe_member_changes(before, after, changes, absent) or [
+        "no member joins, leaves or is replaced"
+    ]
     if before and before.trusted_ca_numbers != after.trusted_ca_numbers:
         yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
@@ -139,9 +145,12 @@ def _is_moved_layer(change: ResourceChange, changes: Sequence[ResourceChange]) -
 
 
 def _describe_member_changes(
-    before: StackParameters, after: StackParameters, changes: Sequence[ResourceChange]
+    before: StackParameters,
+    after: StackParameters,
+    changes: Sequence[ResourceChange],
+    absent: Collection[str],
 ) -> list[str]:
-    """Return lines that name the members which join, leave or are replaced."""
+    """Return lines that name the members which join, rejoin, leave or are replaced."""
     actions = {
         int(match[1]): change["Action"]
         for change in changes
@@ -155,6 +164,13 @@ def _describe_member_changes(
             number for number, action in actions.items() if action == "Modify" and number in replaced_numbers
         ],
     }
+    # Any change of the members reconciles the whole cluster with the stack.
+    if absent and (changed := {number for numbers in numbers_by_change.values() for number in numbers}):
+        numbers_by_change["rejoining"] = [
+            number
+            for number in range(1, after.size + 1)
+            if number not in changed and after.format_member_name(number) in absent
+        ]
     return [
         f"{reason}: " + ", ".join(map(after.format_member_name, sorted(numbers)))
         for reason, numbers in numbers_by_change.items()

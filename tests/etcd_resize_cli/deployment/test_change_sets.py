@@ -515,3 +515,28 @@ def test_deploy_notes_a_file_that_it_has_neither_applied_nor_warned_of(
     changer.deploy(upload, requested, DECLARED_PARAMETERS)
     lines = capsys.readouterr().err.splitlines()
     assert [line.partition(":")[0] for line in lines if "next sam deploy" in line] == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "action", "number", "rejoins"),
+    [
+        ("resize 4", "Add", 4, True),
+        ("replace etcd-1", "Modify", 1, True),
+        ("replace etcd-3", "Modify", 3, False),
+        ("resize 2", "Remove", 3, False),
+    ],
+)
+def test_dry_run_names_the_member_that_rejoins_after_its_removal_by_hand(
+    command: str, action: str, number: int, *, rejoins: bool
+) -> None:
+    world = create_stack(3)
+    first, _, removed = sorted(world.etcd.members, key=lambda member: member.name)
+    world.etcd.connect(first.client_urls).remove(removed)
+    account = SimulatedCluster(world).account
+    account.responses["describe_change_set"] = {
+        "Status": "CREATE_COMPLETE",
+        "Changes": [{"ResourceChange": {"LogicalResourceId": f"Member{number}", "Action": action}}],
+    }
+    terminal = account.run(f"etcd-resize {command} --dry-run")
+    assert terminal.exit_status == 0
+    assert ("rejoining: etcd-3" in terminal.stdout) == rejoins
