@@ -34,6 +34,7 @@ from etcd_resize.model.instances import (
     ImageDescription,
 )
 from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.plan import format_replacement_remedy
 from etcd_resize.model.text import format_command
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
@@ -58,7 +59,7 @@ class Instances:
 
     def describe_image(self, image: str) -> ImageDescription:
         """Return EC2's description of an image. Raises Refused if the image does not exist."""
-        with translate_aws_errors(f"look up the image {image}"):
+        with translate_aws_errors(f"look up the image {image}", "check ImageId, and try again"):
             response = self._ec2.describe_images(ImageIds=[image])["Images"]
         if not response:
             raise Refused(f"there is no image {image}", "correct ImageId")
@@ -74,7 +75,9 @@ class Instances:
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         descriptions = [entry for reservation in response for entry in reservation["Instances"]]
         if any(map(_is_terminated, descriptions)):
-            raise Refused(f"{name} should run on {instance}, which is terminated", "replace this member")
+            raise Refused(
+                f"{name} should run on {instance}, which is terminated", format_replacement_remedy([name])
+            )
         addresses = [description.get("PrivateIpAddress") for description in descriptions]
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"

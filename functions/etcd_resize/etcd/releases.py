@@ -114,6 +114,15 @@ def find_version_conflict(new_member: str, voters: Iterable[str]) -> Refused | N
     return Refused(reason, f"use {_format_version(step)}")
 
 
+def find_version_conflict_in_deployment(new_member: str, voters: Iterable[str]) -> Refused | None:
+    """Return the result of ``find_version_conflict``, with a remedy that names the stack's parameters."""
+    if not (error := find_version_conflict(new_member, voters)):
+        return None
+    return error.with_remedy(
+        f"{error.problem.remedy} (EtcdVersion selects the version of new members, unless EtcdRelease or EtcdImage does)"
+    )
+
+
 def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
     """Return the next version on the upgrade path from the versions of ``voters`` to ``requested``.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import ClassVar, Protocol
 
@@ -24,6 +25,17 @@ class Clock(Protocol):
 
 
 CHECK_STATUS_REMEDY = "run etcd-resize status"
+
+
+def format_replacement_remedy(names: Iterable[str]) -> str:
+    """Return the remedy for members of the stack that are down, with the parameters that replace them."""
+    parameters = [f"Replace{number[1]}" for name in names if (number := re.search(r"-([1-7])$", name))]
+    if not parameters:  # A user's own template can name its members differently.
+        return CHECK_STATUS_REMEDY
+    return (
+        f"if a member cannot be started again, replace it by switching its parameter ({', '.join(parameters)})"
+        f" between blue and green. For the cause, {CHECK_STATUS_REMEDY}"
+    )
 
 
 class Step:

@@ -284,7 +284,7 @@ def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, .
         plan_wait_if_no_quorum(view)
         or plan_refusal_if_corrupt(view)
         or plan_refusal_if_wrong_peer_port(staying, target.addresses)
-        or plan_wait_if_unhealthy(staying, target.addresses)
+        or plan_wait_if_unhealthy(staying, target.addresses, is_resize=True)
         or (None if view.find_alarms(NOSPACE_ALARM) else plan_refusal_if_over_quota(view, target.quota))
     )
     return (blocker,) if blocker else ()
@@ -308,7 +308,7 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
     ]
     remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if names_by_message else []
     for name, status in statuses:
-        if error := releases.find_version_conflict(
+        if error := releases.find_version_conflict_in_deployment(
             status.version, voter_versions
         ) or v2_api.find_v2_crash_error(status.last_message):
             problems.append(f"{name} cannot join: {error.problem.text}")
@@ -674,7 +674,9 @@ def _plan_wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequen
     leaves a joined cluster, because it cannot repair the members that remain.
     """
     return (
-        None if target.rollback or not target.members else plan_wait_if_unhealthy(staying, target.addresses)
+        None
+        if target.rollback or not target.members
+        else plan_wait_if_unhealthy(staying, target.addresses, is_resize=True)
     )
 
 

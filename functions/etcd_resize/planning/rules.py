@@ -33,6 +33,7 @@ from etcd_resize.model.plan import (
     Refuse,
     StartEtcd,
     Wait,
+    format_replacement_remedy,
 )
 from etcd_resize.model.text import format_hash_comparison_command
 from etcd_resize.planning.advertised_urls import plan_refusal_if_unreachable_urls
@@ -139,7 +140,10 @@ def plan_refusal_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
         or has_quota_headroom(max(member.health.db_size for member in view.members), quota)
     ):
         return plan_refusal_if_corrupt(view)
-    advice = f"{CHECK_STATUS_REMEDY}, which shows whether to free space or to set a larger QuotaBackendBytes"
+    advice = (
+        "free space, or set a larger QuotaBackendBytes and switch Members, which replaces all members."
+        f" To see what fills the database, {CHECK_STATUS_REMEDY}"
+    )
     return Refuse(f"etcd has raised the alarm {', '.join(map(str, nospace_alarms))}", advice)
 
 
@@ -219,11 +223,14 @@ def plan_refusal_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collec
     return None
 
 
-def plan_wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | None = None) -> Wait | None:
+def plan_wait_if_unhealthy(
+    voters: Sequence[Member], own_hosts: Collection[str] | None = None, *, is_resize: bool = False
+) -> Wait | None:
     """Return a wait step if any of ``voters`` is unhealthy.
 
     ``own_hosts`` contains the addresses of the stack's members, or is None if all voters belong to the stack. Other
-    members get different advice, because a stack cannot replace them.
+    members get different advice, because a stack cannot replace them. With ``is_resize``, the remedy names the
+    parameters that replace the stack's own members.
     """
     unhealthy_voters = [member for member in voters if not member.health.serving]
     if not unhealthy_voters:
@@ -239,7 +246,8 @@ def plan_wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] 
         f"{member.label} {'is not healthy' if member.started else 'has not started'}"
         for member in unhealthy_voters
     )
-    return Wait("unhealthy", reasons, HEALTH_TIMEOUT_SECONDS, extends_for_starts=True)
+    remedy = format_replacement_remedy(member.name for member in unhealthy_voters) if is_resize else ""
+    return Wait("unhealthy", reasons, HEALTH_TIMEOUT_SECONDS, remedy=remedy, extends_for_starts=True)
 
 
 def find_members_that_block_joins(
@@ -499,20 +507,21 @@ def find_resize_blocker(
     ]
     needs_join = grows or any(member.role != Role.VOTER for member in staying)
     summary = f"no member can {'join' if grows else 'leave'}, because these are down"
-    halted = [
-        f"{member.name} (its instance {instance.id} is {instance.state})"
+    halted = {
+        member.name: f"{member.name} (its instance {instance.id} is {instance.state})"
         for member in staying
         if (instance := member.instance) and (instance.is_stopped or instance.is_terminated)
-    ]
+    }
     if halted and (needs_join or removes_voter):
-        return Refuse(f"{summary}: {', '.join(halted)}", CHECK_STATUS_REMEDY)
+        return Refuse(f"{summary}: {', '.join(halted.values())}", format_replacement_remedy(halted))
     down = [member for member in staying if member.role == Role.VOTER and not member.may_vote]
     if not (grows and down):
         return None
     reason = f"{summary}: {join_names(down)}"
+    remedy = format_replacement_remedy(member.name for member in down)
     if any(member.condition == Condition.LOST for member in down):
-        return Refuse(reason, CHECK_STATUS_REMEDY)
-    return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS)
+        return Refuse(reason, remedy)
+    return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS, remedy=remedy)
 
 
 def find_restore_uri_of_failed_stack(failed_stacks: Iterable[Mapping[str, str]]) -> str:

@@ -141,7 +141,7 @@ def _build_and_store_launch_attributes(
                 services, settings.cluster, spec.release, stored.architecture
             ),
         )
-    if obstacle := releases.find_version_conflict(spec.version, [version] if version else []):
+    if obstacle := releases.find_version_conflict_in_deployment(spec.version, [version] if version else []):
         raise obstacle.with_context(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
     attributes = {
         "Name": identity.name,

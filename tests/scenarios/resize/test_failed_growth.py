@@ -12,5 +12,5 @@ def test_growth_still_reaches_the_new_voters_after_the_first_member_has_died() -
     deployment = world.deploy(3)
     assert not deployment.ok
     assert world.etcd.has_quorum
-    assert "etcd-1" in deployment.reason
+    assert "(Replace1)" in deployment.reason
     assert "is not healthy" in deployment.reason

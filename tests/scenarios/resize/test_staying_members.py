@@ -39,6 +39,9 @@ def test_growth_is_refused_at_once_if_ec2_shows_that_a_voter_is_down(world: Fake
     assert REFUSAL in deployment.reason
     assert "start 4" not in world.event_summaries
     assert world.clock.monotonic() - started_at < 5
+    assert "switching its parameter (Replace2)" in deployment.reason
+    world.settings["Replacements"] = "blue blue green blue blue blue blue blue"
+    world.resize(5, Replace2="green")
 
 
 @pytest.mark.parametrize("is_booting", [False, True])
@@ -138,9 +141,7 @@ def test_resize_is_refused_whether_or_not_etcd_lists_the_member(
         remove_by_hand(world, 2)
     instance = get_entry_instance(world.member_entries[1])
     getattr(world.instances, state).add(instance)
-    with pytest.raises(
-        Refused, match=rf"etcd-2 \(its instance {instance} is {state}\): run etcd-resize status"
-    ):
+    with pytest.raises(Refused, match=rf"etcd-2 \(its instance {instance} is {state}\): .*Replace2"):
         world.send_settings_event(ClusterSize=str(size))
 
 

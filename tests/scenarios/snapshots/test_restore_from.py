@@ -56,7 +56,7 @@ def test_restore_from_of_existing_cluster_can_be_kept_or_cleared_but_not_changed
 
 
 def test_missing_snapshot_is_refused_before_resources_are_created() -> None:
-    with pytest.raises(Refused, match="cannot read s3://earlier/other"):
+    with pytest.raises(Refused, match=r"cannot read s3://earlier/other.*RestoreFrom"):
         FakeStack(settings={"RestoreFrom": "s3://earlier/other.db"}, bucket=BucketWithSnapshot())
 
 

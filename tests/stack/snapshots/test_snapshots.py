@@ -104,7 +104,7 @@ def test_remedy_for_a_slow_snapshot_gives_the_proxy_function_more_memory(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     ((command,),) = read_command_blocks("docs/incidents/failed-snapshot.md")["Snapshot times out"]
-    assert f"run {command}," in SLOW_SNAPSHOT_REMEDY
+    assert f"deploy with {command.split()[-1]}," in SLOW_SNAPSHOT_REMEDY
     world = new_world(playground, "slow")
     world.resize(1)
     members = world.describe_members_by_id()

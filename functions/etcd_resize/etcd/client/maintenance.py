@@ -35,7 +35,7 @@ SNAPSHOT_TIMEOUT_SECONDS = 600.0
 SNAPSHOT_STALL_SECONDS = 60.0
 """A snapshot that has made no progress for this long is stuck, and not merely slow."""
 SLOW_SNAPSHOT_REMEDY = (
-    "run etcd-resize deploy ProxyMemory=2048, which gives the proxy function more CPU time."
+    "deploy with ProxyMemory=2048, which gives the proxy function more CPU time."
     " If it already has that much, see docs/incidents/failed-snapshot.md"
 )
 _CHUNKS_PER_READ = 32
