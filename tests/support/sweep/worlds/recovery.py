@@ -1,0 +1,63 @@
+"""Define the worlds of ``repair``, and of the restore of a whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from tests.support.fakes.recovery_steps import get_host
+from tests.support.sweep.operations import Operation, SweptWorld
+from tests.support.sweep.stack import SweptStack
+from tests.support.sweep.worlds import situations
+
+
+def _define_repair(name: str, arrange: Callable[[], SweptStack], **options: bool) -> SweptWorld:
+    return SweptWorld(f"repair-{name}", lambda: Operation(arrange(), "repair --yes"), **options)
+
+
+def _define_restore(name: str, arrange: Callable[[], SweptStack], **options: bool) -> SweptWorld:
+    def prepare() -> Operation:
+        world = arrange()
+        return Operation(world, f"restore {world.bucket.snapshots[0]} --yes")
+
+    return SweptWorld(f"restore-{name}", prepare, **options)
+
+
+def _leave_survivor_without_space() -> SweptStack:
+    world = situations.leave_one_survivor()
+    get_host(world, 3).machine.unrestorable = True
+    return world
+
+
+def _enable_staging() -> SweptStack:
+    world = situations.create_healthy_stack()
+    for host in world.hosts.values():
+        host.enable_staging()
+    return world
+
+
+def _damage_oldest_snapshot() -> SweptStack:
+    world = _enable_staging()
+    world.bucket.snapshots.clear()
+    world.take_snapshot(is_damaged=True)
+    return world
+
+
+WORLDS = (
+    _define_repair("two-survivors", partial(situations.leave_two_survivors, Tls="on")),
+    _define_repair("stopped-survivor", situations.stop_newest_survivor),
+    _define_repair("one-survivor", situations.leave_one_survivor),
+    _define_repair("stale-survivor", situations.leave_stale_survivor),
+    _define_repair("only-snapshots", situations.leave_only_snapshots, includes_update=True),
+    _define_repair("damaged-member", situations.damage_only_member),
+    _define_repair("full-disk", situations.fill_disk_of_survivor, holds_back=True),
+    _define_repair("no-space", _leave_survivor_without_space, holds_back=True),
+    _define_repair("hidden-members", situations.hide_members, holds_back=True),
+    _define_repair("partition", situations.partition_members, holds_back=True),
+    _define_repair("failed-zone", situations.lose_zone_of_majority, holds_back=True),
+    _define_repair("disabled-key", situations.disable_key_of_newest_snapshot, holds_back=True),
+    _define_restore("healthy", _enable_staging),
+    _define_restore("two-survivors", situations.leave_two_survivors),
+    _define_restore("damaged-snapshot", _damage_oldest_snapshot, holds_back=True),
+    _define_restore("failed-zone", situations.lose_zone_of_majority, holds_back=True),
+)

@@ -1,0 +1,112 @@
+"""Build stacks in which a wrong choice shows, because each survivor and each snapshot has other writes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_resize.model.recovery_preview import LeaseSummary
+from tests.support.fakes.recovery_steps import get_host, get_instance
+from tests.support.sweep.stack import SweptStack
+
+
+def create_healthy_stack(size: int = 3, **settings: str) -> SweptStack:
+    """Create a stack with snapshots of the revisions 101 and 102, and with one later write."""
+    world = SweptStack(settings=settings)
+    world.resize(size)
+    for _ in range(2):
+        world.write()
+        world.take_snapshot()
+    world.write()
+    return world
+
+
+def terminate_members(world: SweptStack, *numbers: int) -> SweptStack:
+    """Terminate the instances of these members."""
+    for number in numbers:
+        world.destroy(get_instance(world, number))
+    return world
+
+
+def break_hosts(world: SweptStack, *numbers: int, **conditions: bool) -> SweptStack:
+    """Set fields of ``Host`` on these members."""
+    for number in numbers:
+        vars(get_host(world, number)).update(conditions)
+    world.synchronize()
+    return world
+
+
+def leave_two_survivors(**settings: str) -> SweptStack:
+    """Leave etcd-4 with all writes, and etcd-5 without the last one."""
+    world = break_hosts(create_healthy_stack(5, **settings), 5, has_crashed=True)
+    world.write()
+    return break_hosts(terminate_members(world, 1, 2, 3), 5, has_crashed=False)
+
+
+def stop_newest_survivor() -> SweptStack:
+    """Leave a stale member that runs, and a stopped instance with all writes."""
+    world = leave_two_survivors()
+    world.set_power(get_instance(world, 4), is_powered=False)
+    return world
+
+
+def leave_one_survivor() -> SweptStack:
+    """Leave etcd-3, whose data is newer than the snapshots, and has a lease that a recovery revokes."""
+    world = terminate_members(create_healthy_stack(), 1, 2)
+    get_host(world, 3).machine.survey = LeaseSummary(revoked=1)
+    return world
+
+
+def leave_stale_survivor() -> SweptStack:
+    """Leave etcd-3, whose data is older than the newest snapshot."""
+    world = break_hosts(create_healthy_stack(), 3, has_crashed=True)
+    world.write()
+    world.take_snapshot()
+    return break_hosts(terminate_members(world, 1, 2), 3, has_crashed=False)
+
+
+def leave_only_snapshots() -> SweptStack:
+    """Terminate all instances."""
+    return terminate_members(create_healthy_stack(1), 1)
+
+
+def damage_only_member() -> SweptStack:
+    """Damage the database of a single member, so that only the snapshots are usable."""
+    world = create_healthy_stack(1)
+    host = get_host(world, 1)
+    host.database = replace(host.database, is_damaged=True)
+    return world
+
+
+def fill_disk_of_survivor() -> SweptStack:
+    """Leave one member, whose data is unknown."""
+    return break_hosts(leave_one_survivor(), 3, is_disk_full=True)
+
+
+def hide_members() -> SweptStack:
+    """Hide a working cluster from the functions."""
+    return break_hosts(create_healthy_stack(), 1, 2, 3, is_firewalled=True)
+
+
+def partition_members() -> SweptStack:
+    """Leave all members running with their data, but keep them from electing a leader."""
+    world = create_healthy_stack()
+    world.etcd.elects_at = float("inf")
+    return world
+
+
+def lose_zone_of_majority() -> SweptStack:
+    """Put two of three members into a zone in which EC2 cannot stop them."""
+    return break_hosts(create_healthy_stack(), 2, 3, is_in_failed_zone=True, is_firewalled=True, has_crashed=True)
+
+
+def disable_key_of_newest_snapshot() -> SweptStack:
+    """Leave only snapshots, the newest of which cannot be decrypted."""
+    world, key = leave_only_snapshots(), "arn:aws:kms:us-east-1:000000000000:key/disabled"
+    world.bucket.s3.object_keys[world.bucket.snapshots[-1]] = key
+    world.bucket.s3.unusable_keys.add(key)
+    return world
+
+
+def lose_one_member() -> SweptStack:
+    """Terminate etcd-2, so that the quorum needs both other members."""
+    return terminate_members(create_healthy_stack(), 2)
