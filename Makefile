@@ -192,6 +192,10 @@ mutations: .venv/stamp .tools/cloud/stamp .tools/coverage/stamp ## find guards t
 sequences: .venv/stamp ## run random sequences of updates on the fakes for ten minutes; OPTIONS='--minutes 30' or '--seeds 7'
 	@PYTHONPATH=functions $(PY) -m tests.support.fakes.updates $(OPTIONS)
 
+.PHONY: sweep
+sweep: .venv/stamp ## fail each call to AWS in turn on the fakes; OPTIONS='--world repair --call describe_snapshot'
+	@PYTHONPATH=functions $(PY) -m tests.support.sweep $(OPTIONS)
+
 .PHONY: histories
 histories: tools etcd-versions ## run random histories of updates and faults for ten minutes; OPTIONS='--minutes 60' or '--seeds 7'
 	@$(PY) -m playground.faults.histories $(PLAYGROUND_OPTIONS)
