@@ -7,6 +7,7 @@ import sys
 
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import load_manual
+from etcd_resize_cli.pager import page_text
 from etcd_resize_cli.terminal import get_terminal_width, wrap_text
 
 TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
@@ -28,7 +29,7 @@ def print_topic(topic: str | None) -> int:
     Unlike the ``run`` of other subcommands, this takes no account, so it works with a broken AWS configuration.
     """
     try:
-        print(_format_topic(topic, get_terminal_width(sys.stdout)))
+        page_text(_format_topic(topic, get_terminal_width(sys.stdout)))
     except CommandError as error:
         print(error, file=sys.stderr)
         return 1

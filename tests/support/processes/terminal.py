@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import redirect_stderr, redirect_stdout, suppress
 
 COLUMNS = 80
+ROWS = 24
 
 
 def run_on_terminal(
@@ -16,7 +17,7 @@ def run_on_terminal(
 ) -> list[str]:
     """Return the lines that an action prints to a terminal."""
     screen, terminal = os.openpty()
-    termios.tcsetwinsize(terminal, (24, columns))
+    termios.tcsetwinsize(terminal, (ROWS, columns))
     with ThreadPoolExecutor(1) as reader:
         output = reader.submit(_read_until_closed, screen)
         with (
