@@ -7,18 +7,28 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
 import argcomplete
-from argcomplete.completers import FilesCompleter
+from argcomplete.completers import BaseCompleter, FilesCompleter
 
 from etcd_resize_cli.manual import MERGED_TOPICS, get_topic, load_manual
+from etcd_resize_cli.subcommands.parsers import parse_path
 
 UNREACHABLE_NARGS = 200
 """The number of ``NAME=VALUE`` arguments that the parser expects during a completion. With ``*``, it would expect no
 more of them after an option, although the command accepts them there."""
+REDIRECTION_PATTERN = re.compile(r"[<>]\s*\S*$")
+
+
+class _PathCompleter(BaseCompleter):
+    """A completer that offers files for the arguments that take a path, and nothing for the others."""
+
+    def __call__(self, *, prefix: str, action: argparse.Action, **_: object) -> Any:
+        return FilesCompleter()(prefix) if action.type is parse_path else []
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -28,11 +38,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def print_script(shell: str) -> None:
     """Print the script that registers the completion in a shell."""
-    print(argcomplete.shellcode(["etcd-resize"], shell=shell))
+    # With its defaults, bash would offer files wherever the command offers nothing.
+    print(argcomplete.shellcode(["etcd-resize"], use_defaults=False, shell=shell))
 
 
 def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
     """Send the completions of the line in the environment variable ``COMP_LINE`` to the shell, and exit."""
+    if REDIRECTION_PATTERN.search(os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]):
+        argcomplete.autocomplete(_build_redirection_parser())
     # argparse has no public API to list the arguments of a parser.
     (subcommands,) = root_parser._get_positional_actions()  # noqa: SLF001
     parsers: Any = subcommands.choices
@@ -47,7 +60,14 @@ def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
                     partial(_list_assignments, command=command),
                     UNREACHABLE_NARGS,
                 )
-    argcomplete.autocomplete(root_parser, always_complete_options=False)
+    argcomplete.autocomplete(root_parser, always_complete_options=False, default_completer=_PathCompleter())
+
+
+def _build_redirection_parser() -> argparse.ArgumentParser:
+    """Build a parser that takes only paths, because bash also asks the command to complete the file after ``>``."""
+    parser = argparse.ArgumentParser(add_help=False, prefix_chars="\0")
+    parser.add_argument("paths", nargs="*")
+    return parser
 
 
 def _list_topics(**_: object) -> dict[str, str]:

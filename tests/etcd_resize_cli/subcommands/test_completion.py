@@ -18,6 +18,7 @@ from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import read_command_blocks
 
 SHELL_COMMANDS = {"bash": ["bash", "--norc", "--noprofile", "-i"], "zsh": ["zsh", "--no-rcs", "-i"]}
+PROGRAM_FOLDER = ".venvs/etcd-resize/bin"
 PROMPT = "ready> "
 OUTPUT_TIMEOUT_SECONDS = 60
 COMPLETIONS = {
@@ -28,6 +29,11 @@ COMPLETIONS = {
     "deploy ClusterS\t5 --yes Tls=of\t": "deploy ClusterSize=5 --yes Tls=off",
     "role Upl\tb": "role UploadBucket=b",
     "user-data cloud-c\t": "user-data cloud-config.yaml",
+    "status --config-file cloud-c\t": "status --config-file cloud-config.yaml",
+    "resize cloud-c\t": "resize cloud-c",
+    "logs cloud-c\t": "logs cloud-c",
+    "--stack cloud-c\t": "--stack cloud-c",
+    "role --template < cloud-c\t": "role --template",
 }
 """The command line that results from each sequence of keys."""
 
@@ -53,13 +59,14 @@ class InteractiveShell:
 
 @contextmanager
 def open_shell(name: str, home: Path, aws_endpoint: str) -> Iterator[InteractiveShell]:
-    """Start a shell in which ``etcd-resize`` is this checkout's command."""
-    program = home / "etcd-resize"
+    """Start a shell in which ``etcd-resize`` is installed as in the README, but not yet on the PATH."""
+    program = home / PROGRAM_FOLDER / "etcd-resize"
+    program.parent.mkdir(parents=True)
     program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m etcd_resize_cli "$@"\n')
     program.chmod(0o755)
     environment = {
         "HOME": str(home),
-        "PATH": f"{home}:{os.environ['PATH']}",
+        "PATH": os.environ["PATH"],
         "PYTHONPATH": f"{ROOT}:{ROOT / 'functions'}",
         "TERM": "dumb",
         "COLUMNS": "200",
@@ -98,6 +105,7 @@ def test_tab_completes_subcommands_options_topics_and_parameters_without_aws(
         open_shell(name, tmp_path, f"http://127.0.0.1:{aws.getsockname()[1]}") as shell,
     ):
         shell.type_line(setup_line)
+        shell.type_line(f"PATH=~/{PROGRAM_FOLDER}:$PATH")
         for keys, expected in COMPLETIONS.items():
             # Ctrl-A moves to the start of the line, so that the completed command is recorded and does not run.
             output = shell.type_line(f"etcd-resize {keys}\x01echo >line ")
