@@ -18,6 +18,7 @@ UNTESTED_COMMANDS = {
     "aws cloudformation cancel-update-stack": "the fault injection tests make the same API call",
     "aws cloudformation continue-update-rollback": "the playground's KMS denies no request, so no rollback gets stuck",
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
+    "aws login": "the page only warns that its credentials expire",
     "butane --strict": "no package here has Butane; Ignition's own program validates the documents",
     "etcdctl user passwd": "the page names no user, and only release 0.8 and earlier could store an empty password",
     "make audit": "it needs internet access",

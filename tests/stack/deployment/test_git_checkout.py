@@ -64,10 +64,10 @@ def edit_size_and_preview(desk: DocShell, old_line: str, new_line: str) -> None:
 @pytest.mark.ci
 def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playground, tmp_path: Path) -> None:
     playground, buckets_before = new_account, list_buckets(new_account)
-    install_step, role_step, save_step, create_step, resize_step, status_step = read_command_blocks(
-        "README.md"
-    )["Create and resize a cluster"]
-    status_output, _ = read_code_samples("README.md", "text")
+    (*install_step, role_command, save_command), create_step, resize_step = read_command_blocks("README.md")[
+        "Create and resize a cluster"
+    ]
+    (status_output,) = read_code_samples("docs/guides/resizing.md", "text")
     (resize_diff,) = read_code_samples("README.md", "diff")
     ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
     ((delete_command, delete_role_command),) = read_command_blocks("README.md")["Delete the cluster"]
@@ -76,12 +76,12 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     world, origin = World(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
     file = desk.folder / "samconfig.toml"
-    remove_uv_from_path(desk)
+    remove_from_path(desk, "uv")
     desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
-    desk.run_verbatim(role_step)
+    desk.run_verbatim([role_command])
     assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
     desk.use_policy("deploy")  # Only `etcd-resize role` needs an administrator.
-    assert "Saved in [default.deploy.parameters]" in desk.run_verbatim(save_step)
+    assert "Saved in [default.deploy.parameters]" in desk.run_verbatim([save_command])
     old_line, new_line = (line[1:] for line in resize_diff.splitlines())
     assert old_line in file.read_text(encoding="utf-8").splitlines()
     desk.add_playground_parameters()
@@ -99,7 +99,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
         "neither an environment for the existing stack nor a dry run changes anything"
     )
     edit_size_and_preview(desk, old_line, new_line)
-    assert_output_matches(follow_resize(world, desk, resize_step, status_step), status_output)
+    assert_output_matches(follow_resize(world, desk, resize_step), status_output)
 
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
@@ -125,16 +125,61 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
 
 
 @pytest.mark.long
+def test_sam_and_the_aws_cli_alone_lead_to_a_resize_a_first_key_and_the_clean_up(
+    new_account: Playground, tmp_path: Path
+) -> None:
+    if not new_account.in_vpc_prefix:
+        pytest.skip("the first key needs the cluster's DNS name, and only root can open port 53")
+    look_up_step, deploy_step, host_step, clean_up_step = read_command_blocks(
+        "docs/guides/deployment-tools.md"
+    )["sam alone"]
+    # A process machine has neither sshd nor cloud-init. test_first_key.py runs these commands on a host that boots.
+    _, (_, *write_commands), _ = read_command_blocks("docs/guides/clients.md")["Write your first key"]
+    world, host, ec2 = (
+        World(new_account, STACK_NAME),
+        World(new_account, "trial-host"),
+        new_account.client("ec2"),
+    )
+    buckets_before = list_buckets(new_account)
+    (endpoint,) = ec2.describe_vpc_endpoints()["VpcEndpoints"]
+    ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint["VpcEndpointId"]])
+    desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    remove_from_path(desk, "etcd-resize")
+    desk.run_and_keep_environment(["unset AWS_REGION"])
+    assert desk.run_verbatim(["! command -v etcd-resize && command -v sam"]) == f"{find_sam()}\n"
+    assert desk.run_verbatim([*look_up_step, 'echo "$subnets"']).count("subnet-") == 3
+
+    (new_account.control_dir / "not-offered").write_text("t4g.small us-east-1b\n", encoding="utf-8")
+    printed = desk.run_verbatim(
+        [*look_up_step, *deploy_step, *host_step, 'echo "$host"', 'cd "$keys"', *write_commands]
+    )
+    assert printed.split()[-4:] == [new_account.get_outputs(host.stack)["Address"], "OK", "hello", "world"]
+    assert len(world.list_member_names()) == 5
+    assert "RoleARN" not in (new_account.describe_stack(STACK_NAME) or {})
+    subnet_ids = new_account.get_stack_parameters(STACK_NAME)["SubnetIds"].split(",")
+    subnets = ec2.describe_subnets(SubnetIds=subnet_ids)["Subnets"]
+    assert sorted(subnet["AvailabilityZone"] for subnet in subnets) == ["us-east-1a", "us-east-1c"]
+    assert_bundle_is_private(desk.folder / "etcd-client")
+
+    snapshots_bucket = new_account.get_outputs(STACK_NAME)["SnapshotsBucket"]
+    desk.run_verbatim(clean_up_step, answers="y\n" * 5)
+    wait_until(lambda: not host.exists, "the host's stack is deleted")
+    assert not world.exists
+    assert_only_the_data_remains(world, snapshots_bucket)
+    assert len(list_buckets(new_account) - buckets_before) == 2
+
+
+@pytest.mark.long
 def test_route_with_a_prefix_works_from_a_fresh_clone_to_deletion(
     new_account: Playground, tmp_path: Path
 ) -> None:
-    install_step, *_ = read_command_blocks("README.md")["Create and resize a cluster"]
+    set_up_step, *_ = read_command_blocks("README.md")["Create and resize a cluster"]
     (role_command, save_command, create_command), resize_step, delete_step = read_command_blocks(
         "docs/guides/deployment-tools.md"
     )["sam with a role for one prefix"]
     world = World(new_account, "orders-etcd")
     desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
-    desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
+    desk.run_and_keep_environment(set_up_step[:3], {"~/.venvs/etcd-resize": str(tmp_path / "python")})
     refusal = desk.run_verbatim([role_command, "! etcd-resize samconfig --save"])
     assert refusal.splitlines()[-1].strip() == save_command, "the README's next step leads to this route"
     desk.run_verbatim([save_command])
@@ -273,8 +318,9 @@ def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     )
 
 
-def follow_resize(world: World, desk: DocShell, resize_step: list[str], status_step: list[str]) -> str:
-    """Run the two steps in two shells, assert that no instance is replaced, and return the output of the second."""
+def follow_resize(world: World, desk: DocShell, resize_step: list[str]) -> str:
+    """Resize in one shell and follow it in another, assert that nothing is replaced, and return the progress."""
+    (status_step,) = read_command_blocks("docs/guides/resizing.md")["Follow an update"]
     first_machines = world.fingerprint_machines()
     with ThreadPoolExecutor() as pool:
         deployment = pool.submit(desk.run_verbatim, resize_step)
@@ -285,15 +331,15 @@ def follow_resize(world: World, desk: DocShell, resize_step: list[str], status_s
     return progress
 
 
-def remove_uv_from_path(desk: DocShell) -> None:
-    """Remove each folder that contains uv from the shell's PATH, because a user's computer need not have uv."""
+def remove_from_path(desk: DocShell, program: str) -> None:
+    """Remove each folder that contains a program from the shell's PATH, because a user need not have that program."""
     entries = desk.run_commands(['printf %s "$PATH"']).split(os.pathsep)
-    path = [entry for entry in entries if not shutil.which("uv", path=entry)]
+    path = [entry for entry in entries if not shutil.which(program, path=entry)]
     desk.run_and_keep_environment([f"export PATH={shlex.quote(os.pathsep.join(path))} UV="])
 
 
 def assert_output_matches(output: str, sample: str) -> None:
-    """Assert that the output has the lines of the README's sample in the same order, with any timestamps."""
+    """Assert that the output has the lines of the manual's sample in the same order, with any timestamps."""
     printed, expected = (re.sub(r"\d\d:\d\d:\d\d", "TIME", text).splitlines() for text in (output, sample))
     remaining = iter(printed)
     assert all(line in remaining for line in expected if line != "…"), output

@@ -42,7 +42,9 @@ def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> UserC
 def test_repository_and_release_install_the_same_files(
     published: Path, computer: UserComputer, tmp_path: Path
 ) -> None:
-    ((*_, install_from_clone_command), *_) = read_command_blocks("README.md")["Create and resize a cluster"]
+    ((_, _, install_from_clone_command, *_), *_) = read_command_blocks("README.md")[
+        "Create and resize a cluster"
+    ]
     (version_command,) = read_commands_inline("docs/guides/deployment-tools.md", "etcd-resize --version")
     subprocess.run(["sha256sum", "--quiet", "--check", "SHA256SUMS"], cwd=published, check=True)
     checksums = computer.hash_installed_files()
