@@ -1,4 +1,4 @@
-"""Render an environment of a samconfig file, or add its missing settings to a file without losing a comment."""
+"""Render an environment of a samconfig file, or add its missing settings to a file and keep the user's comments."""
 
 from __future__ import annotations
 
@@ -27,6 +27,18 @@ FORMAT_VERSION = 0.1
 """The value of the key ``version``, without which sam rejects a file."""
 GLOBAL_KEYS = ("stack_name", "region", "profile")
 """The settings with which all commands of sam find the stack. ``sam list`` does not read the section ``deploy``."""
+OVERRIDES_PLACEHOLDER = """\
+# For a new stack without that command, uncomment this list, and fill in the values of your VPC.
+# docs/guides/deployment-tools.md#sam-alone shows how to find them.
+# parameter_overrides = [
+#     "ClusterSize=3",
+#     "VpcId=vpc-...",
+#     "SubnetIds=subnet-...,subnet-...,subnet-...",
+#     "RouteTableIds=rtb-...",
+#     "ClientCidr=172.31.0.0/16",
+# ]
+"""
+"""The comment in the shipped file that a saved list replaces. If the user has edited the comment, it is kept."""
 
 
 def format_tags(tags: Mapping[str, str]) -> list[str]:
@@ -157,6 +169,9 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
         )
     try:
         text = content.decode().replace("\r\n", "\n")
+        if OVERRIDES_KEY in changes:
+            header = f"[{name}.deploy.parameters]\n"
+            text = text.replace(header + OVERRIDES_PLACEHOLDER, header)
         for section, settings in group_by_section(changes).items():
             text = _add_settings(text, name, section, settings)
     except (TOMLKitError, ValueError) as error:

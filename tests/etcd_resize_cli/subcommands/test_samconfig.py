@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import subprocess
 import tomllib
 from collections.abc import Callable
 from dataclasses import replace
@@ -22,6 +24,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import preflight, sam_environment, service_roles
 from etcd_resize_cli.samconfig import writer
 from playground.host.tools import ROOT
+from scripts.interface.files import list_release_archives, read_archive_files
 from tests.support.checkout.sam_settings import read_with_sam
 
 SHIPPED = (ROOT / "samconfig.toml").read_text(encoding="utf-8")
@@ -107,6 +110,36 @@ def test_existing_stack_without_the_boundary_does_not_get_the_role(run: Run) -> 
     _, printed, notes = run(stack=replace(STACK, parameters={"ClusterSize": "1"}, options={}))
     assert "role_arn" not in parse_settings(printed)
     assert "The next etcd-resize deploy gives it the role" in notes
+
+
+def test_shipped_file_sets_no_parameter_until_its_list_is_uncommented() -> None:
+    assert "parameter_overrides" not in parse_settings(SHIPPED), "it would resize a running stack"
+    uncommented = re.sub(r"(?m)^# (?=parameter_overrides| |\])", "", SHIPPED)
+    names = [item.partition("=")[0] for item in parse_settings(uncommented)["parameter_overrides"]]
+    assert names == ["ClusterSize", "VpcId", "SubnetIds", "RouteTableIds", "ClientCidr"]
+
+
+def test_save_replaces_the_commented_list(run: Run, file: Path) -> None:
+    run("--save")
+    saved = file.read_text(encoding="utf-8")
+    assert parse_settings(saved)["parameter_overrides"] == NEW_PARAMETERS
+    assert "#" not in saved.partition("\n[default.deploy.parameters]\n")[2]
+
+
+def test_save_keeps_a_commented_list_that_the_user_has_edited(run: Run, file: Path) -> None:
+    file.write_text(SHIPPED.replace("vpc-...", "vpc-mine"), encoding="utf-8")
+    assert run("--save")[0] == 0
+    assert "vpc-mine" in file.read_text(encoding="utf-8")
+
+
+def test_git_merges_the_shipped_file_into_a_saved_file_of_the_last_release(run: Run, file: Path) -> None:
+    base = file.with_name("base.toml")
+    for path in (base, file):
+        path.write_text(read_archive_files(list_release_archives()[-1])["samconfig.toml"], encoding="utf-8")
+    assert run("--save", role=PREFIX_ROLE)[0] == 0
+    saved = parse_settings(file.read_text(encoding="utf-8"))
+    subprocess.run(["git", "merge-file", file, base, ROOT / "samconfig.toml"], check=True)
+    assert parse_settings(file.read_text(encoding="utf-8")) == saved
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
