@@ -23,6 +23,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: ./.github/actions/cache-etcd
       - name: Run the checks and the tests
         # Container machines need root. sudo would reset the PATH, which has micromamba.
         run: sudo env "PATH=$PATH" .ci/run

@@ -30,6 +30,8 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends debootstrap debian-archive-keyring
+      - uses: ./.github/actions/cache-etcd
+        if: matrix.target == 'histories'
       - run: make "$TARGET"
         env:
           TARGET: ${{ matrix.target }}
@@ -51,6 +53,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: ./.github/actions/cache-etcd
       - run: sudo .ci/install-packages --long
       - name: Run the shard
         # Container machines and some faults need root. Naming etcd-versions fails the job if a version is unavailable.
