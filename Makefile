@@ -18,7 +18,8 @@ INSTALLER := .tools/uv/bin/uv
 PY  := .venv/bin/python
 SAM := .tools/sam/bin/sam
 PREPACK := .tools/sam/bin/python -m scripts.prepack
-ETCD = $$(cat .tools/python) -m scripts.tools.etcd
+HEARTBEAT = "$$(cat .tools/python)" -m scripts.tools.heartbeat
+ETCD = $(HEARTBEAT) "etcd: still installing" $$(cat .tools/python) -m scripts.tools.etcd
 SOURCES := etcd_resize_cli functions layers playground tests scripts bench examples
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml prefix-role.yaml $(wildcard examples/*.yaml examples/clients/*.yaml)
 AGENT := functions/etcd_resize/instance/on_instance
@@ -65,6 +66,9 @@ UNIT_TESTS := not integration and not stack and not artifact and not ci and not 
 # Many tests of these two targets mostly wait for timeouts, so a third worker keeps two processors busy. More than three
 # clusters at once overload two processors, and the real clients then miss their timeouts of a few seconds.
 test test-ci: WORKERS := 3
+
+# By default, sam polls every five seconds, which is as long as a whole update takes in the playground.
+demo restore-demo: export SAM_CLI_POLL_DELAY ?= 1
 
 ##@ Everyday
 
@@ -424,7 +428,8 @@ STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage 
 $(STAMPS): requirements/build.txt | .tools/uv/stamp
 	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)
-	@$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
+	@$(HEARTBEAT) "tools: still installing $(@D)" \
+		$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
 		$(filter-out %/build.txt %.sh,$^)
 	@test $(@D) != .venv || echo ../../../../functions > "$$(echo .venv/lib/python*/site-packages)/etcd_resize.pth"
 	@test -z "$(filter .tools/coverage .tools/newest,$(@D))" || echo ../../../../../functions > "$$(echo $(@D)/lib/python*/site-packages)/etcd_resize.pth"

@@ -30,6 +30,8 @@ FIXED_ROWS = 12
 FRAMES_PER_SECOND = 4
 PLAIN_UPDATE_INTERVAL_SECONDS = 0.5
 """How often the plain view checks for changes."""
+HEARTBEAT_INTERVAL_SECONDS = 15
+"""How long the plain view stays silent before it reports that the step is still running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +215,7 @@ class PlainView:
     def __init__(self, frame: Callable[[], Frame], write: Callable[[str], object]) -> None:
         self._frame, self._write = frame, write
         self._last_frame = Frame()
+        self._last_printed_at = 0.0
         self._thread = StoppableThread(self._print_until_stopped, "view")
 
     def __enter__(self) -> Self:
@@ -224,10 +227,14 @@ class PlainView:
         self.print_changes(writes=True)
 
     def print_changes(self, *, writes: bool = False) -> None:
-        """Print a line for everything that has changed since the last call."""
+        """Print a line for everything that has changed since the last call, or a heartbeat after a long silence."""
         now = self._frame()
-        for line in describe_frame_changes(self._last_frame, now, writes=writes):
+        lines = list(describe_frame_changes(self._last_frame, now, writes=writes))
+        if not lines and now.elapsed - self._last_printed_at >= HEARTBEAT_INTERVAL_SECONDS:
+            lines.append(f"{now.elapsed:6.1f} s  still running: {now.title}")
+        for line in lines:
             self._write(line)
+            self._last_printed_at = now.elapsed
         self._last_frame = now
 
     def _print_until_stopped(self) -> None:

@@ -125,6 +125,8 @@ def test_the_plain_view_writes_each_step_failure_and_change_of_the_membership_on
     ]
     lines.clear()
     view.print_changes()
+    assert lines == ["  45.0 s  still running: grow 3 → 5"], "a long silence ends with a heartbeat"
+    lines.clear()
     view.print_changes(writes=True)
     assert [line.split(":")[1].split(",")[0] for line in lines] == [" 3000 acknowledged"]
 
