@@ -358,6 +358,7 @@ class MachineManager:
         if not on:
             write_desired_power_state(folder, running=False)
             send_signal(machine, signal.SIGTERM)
+            resume(machine)  # A paused machine does not react to SIGTERM.
         elif machine.pid is None or not read_desired_power_state(folder)["running"]:
             write_desired_power_state(folder, running=True)
 

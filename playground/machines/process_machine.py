@@ -437,12 +437,15 @@ class ProcessMachine(SupervisedMachine):
     def _accept_agent_connections(self, server: socket.socket) -> None:
         """Accept connections, and start one process of the instance's agent for each of them.
 
-        While the machine is powered off, connections are closed immediately.
+        While the machine is powered off, connections are closed immediately. While it is paused, they wait in the
+        socket's backlog.
         """
         (command,) = Unit.read(self._root, "etcd-talk@.service").expand_commands("ExecStart", {})
         with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
             while True:
                 connection, _ = server.accept()
+                while machines.is_paused(self._get_machine_state()):
+                    time.sleep(POLL_INTERVAL_SECONDS)
                 if machines.read_desired_power_state(self.folder)["running"]:
                     self._start_thread(self._run_agent_on_connection, connection, command)
                 else:
@@ -451,11 +454,8 @@ class ProcessMachine(SupervisedMachine):
     def _run_agent_on_connection(self, connection: socket.socket, command: Sequence[str]) -> None:
         """Serve one connection by running the instance's agent program, and wait until that program exits.
 
-        The connection becomes the agent's standard input and output. If the machine is paused, wait for it to
-        resume first.
+        The connection becomes the agent's standard input and output.
         """
-        while machines.is_paused(self._get_machine_state()):
-            time.sleep(POLL_INTERVAL_SECONDS)
         with connection, (self.folder / "talk.log").open("ab") as log:
             self._wait_for_child(
                 self._spawn_command(command, stdin=connection, stdout=connection, stderr=log)

@@ -212,8 +212,9 @@ def test_machines_are_killed_paused_and_restarted(cloud: StackClient, stack: str
     assert becomes_true(lambda: is_member_healthy(machine.address))
 
 
-def test_ec2_stops_and_starts_a_machine_with_its_data(cloud: StackClient, stack: str) -> None:
+def test_ec2_stops_and_starts_a_hung_machine_with_its_data(cloud: StackClient, stack: str) -> None:
     machine = get_only_machine(cloud)
+    cloud.playground.pause(machine)
     cloud.ec2.stop_instances(InstanceIds=[machine.instance])
     assert becomes_true(lambda: get_only_machine(cloud).state == "stopped")
     assert not is_member_healthy(machine.address)
