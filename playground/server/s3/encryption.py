@@ -14,6 +14,7 @@ from playground.server.internals import Record
 
 ENCRYPTION_HEADER = "x-amz-server-side-encryption"
 KMS_KEY_HEADER = f"{ENCRYPTION_HEADER}-aws-kms-key-id"
+BUCKET_KEY_HEADER = f"{ENCRYPTION_HEADER}-bucket-key-enabled"
 KMS_ERRORS_BY_KEY_STATE = {
     "Disabled": ("KMS.DisabledException", "disabled"),
     "PendingDeletion": ("KMS.KMSInvalidStateException", "pending deletion"),
@@ -47,6 +48,19 @@ def find_bucket(name: str) -> Record:
     )
 
 
+def find_object(arn: str, version: str = "") -> Record | None:
+    """Return the current object with this ARN, or one of its versions, in any account. Return None if it is missing."""
+    bucket, _, name = arn.partition(":::")[2].partition("/")
+    current: Record | None = find_bucket(bucket).get("objects", {}).get(name)
+    # An object from before the versioning has the version "null", and is not in the list of versions.
+    if not version or (current and version == (current.get("version_id") or "null")):
+        return current
+    for (_, location), versions in list(internals.s3._object_versions._data.items()):
+        if location == (bucket, name):
+            return next((entry for entry in versions if entry["version_id"] == version), None)
+    return None
+
+
 def get_key_of_write(headers: Mapping[str, str], bucket: str) -> str:
     """Return the KMS key of a new object, or an empty string. The request overrides the bucket's default."""
     effective = headers if ENCRYPTION_HEADER in headers else internals.s3._bucket_default_sse_headers(bucket)
@@ -58,6 +72,17 @@ def get_key_of_stored(stored: Record | None) -> str:
     return str((stored or {}).get("preserved_headers", {}).get(KMS_KEY_HEADER, ""))
 
 
+def write_uses_bucket_key(headers: Mapping[str, str], bucket: str) -> bool:
+    """Return whether a new object with a KMS key gets an S3 Bucket Key. The request overrides the bucket's setting."""
+    is_default = "BucketKeyEnabled>true<" in str(internals.s3._bucket_encryption.get(bucket))
+    return headers.get(BUCKET_KEY_HEADER, str(is_default)).lower() == "true"
+
+
+def has_bucket_key(stored: Record | None) -> bool:
+    """Return whether an object or a multipart upload has an S3 Bucket Key."""
+    return BUCKET_KEY_HEADER in (stored or {}).get("preserved_headers", {})
+
+
 def _apply_bucket_encryption() -> None:
     """Make CloudFormation set the default encryption of a bucket. Like AWS, it accepts any key."""
     apply = internals.provisioners._s3_apply_configurations
@@ -66,7 +91,9 @@ def _apply_bucket_encryption() -> None:
         apply(name, properties, *old)
         for rule in properties.get("BucketEncryption", {}).get("ServerSideEncryptionConfiguration", ()):
             root = ET.Element("ServerSideEncryptionConfiguration")
-            default = ET.SubElement(ET.SubElement(root, "Rule"), "ApplyServerSideEncryptionByDefault")
+            element = ET.SubElement(root, "Rule")
+            ET.SubElement(element, "BucketKeyEnabled").text = str(rule.get("BucketKeyEnabled", False)).lower()
+            default = ET.SubElement(element, "ApplyServerSideEncryptionByDefault")
             for field, value in rule["ServerSideEncryptionByDefault"].items():
                 ET.SubElement(default, field).text = value
             internals.s3._bucket_encryption[name] = ET.tostring(root, encoding="unicode")
@@ -120,7 +147,12 @@ def _check_keys_of_whole_objects() -> None:
 
     def check_key_and_resolve_write(headers: Record, bucket: str) -> Any:
         key = headers[_WITH_KMS_KEY] = get_key_of_write(headers, bucket)
-        return (None, error) if (error := _find_key_error(key, bucket)) else resolve_write(headers, bucket)
+        if error := _find_key_error(key, bucket):
+            return None, error
+        stored_headers, error = resolve_write(headers, bucket)
+        if stored_headers and key and write_uses_bucket_key(headers, bucket):
+            stored_headers[BUCKET_KEY_HEADER] = "true"
+        return stored_headers, error
 
     def build_record_with_etag(body: bytes, headers: Record, **options: Any) -> Any:
         if headers.get(_WITH_KMS_KEY):
@@ -139,9 +171,8 @@ def _check_keys_of_copies_and_parts() -> None:
     s3 = internals.s3
 
     def get_key_of_source(headers: Record) -> str:
-        arn, _ = internals.iam_actions._s3_source_object(headers) or ("", "")
-        bucket, _, name = arn.rpartition(":::")[2].partition("/")
-        return get_key_of_stored(find_bucket(bucket).get("objects", {}).get(name))
+        source = internals.iam_actions._s3_source_object(headers)
+        return get_key_of_stored(find_object(*source)) if source else ""
 
     def get_key_of_upload(query: Record) -> str:
         return get_key_of_stored(s3._multipart_uploads.get(s3._qp(query, "uploadId")))

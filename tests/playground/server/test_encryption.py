@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
-from tests.support.stacks.kms_keys import create_key
+from tests.support.stacks.kms_keys import create_key, turn_on_bucket_keys
 from tests.support.stacks.permissions import create_client, create_role
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack]
@@ -74,3 +74,49 @@ def test_key_of_another_account_must_allow_the_caller(playground: Playground) ->
     )
     with pytest.raises(ClientError, match="no resource-based policy allows"):
         create_s3_client(playground, "kms:*").put_object(**location)
+
+
+def test_bucket_key_makes_the_bucket_the_encryption_context_unless_a_write_opts_out(
+    playground: Playground,
+) -> None:
+    administrator, key = playground.client("s3"), create_key(playground)
+    location = create_bucket(playground, "bucket-keys", key)
+    turn_on_bucket_keys(playground, "bucket-keys")
+    for_objects = {"StringLike": {"kms:EncryptionContext:aws:s3:arn": "arn:aws:s3:::bucket-keys/*"}}
+    statements = [
+        {"Effect": "Allow", "Action": "s3:*", "Resource": "*"},
+        {"Effect": "Allow", "Action": "kms:*", "Resource": "*", "Condition": for_objects},
+    ]
+    create_role(playground, "by-object", {"Statement": statements})
+    s3 = create_client(playground, "s3", "by-object")
+    administrator.put_object(**location)
+    assert s3.head_object(**location)["BucketKeyEnabled"]
+    upload_id = administrator.create_multipart_upload(**location)["UploadId"]
+    for call, arguments in (
+        (s3.get_object, {}),
+        (s3.put_object, {}),
+        (s3.upload_part, {"UploadId": upload_id, "PartNumber": 1}),
+    ):
+        with pytest.raises(ClientError, match="kms:"):
+            call(**location, **arguments)
+    s3.put_object(**location, ServerSideEncryption="aws:kms", SSEKMSKeyId=key, BucketKeyEnabled=False)
+    assert "BucketKeyEnabled" not in s3.get_object(**location)
+
+
+def test_earlier_version_needs_its_own_key(playground: Playground) -> None:
+    administrator, key = playground.client("s3"), create_key(playground)
+    location = create_bucket(playground, "keyed-versions", key)
+    administrator.put_bucket_versioning(
+        Bucket="keyed-versions", VersioningConfiguration={"Status": "Enabled"}
+    )
+    earlier = {**location, "VersionId": administrator.put_object(**location)["VersionId"]}
+    administrator.put_object(**location, ServerSideEncryption="AES256")
+    copy = {**location, "Key": "copy", "ServerSideEncryption": "AES256", "CopySource": earlier}
+    s3 = create_s3_client(playground)
+    assert s3.get_object(**location)["ServerSideEncryption"] == "AES256"
+    for call, arguments in ((s3.get_object, earlier), (s3.copy_object, copy)):
+        with pytest.raises(ClientError, match="kms:Decrypt"):
+            call(**arguments)
+    playground.client("kms").disable_key(KeyId=key)
+    with pytest.raises(ClientError, match=r"KMS\.DisabledException"):
+        administrator.copy_object(**copy)

@@ -28,3 +28,11 @@ def read_key_commands() -> list[str]:
     """Return the manual's commands that create a key, give it to the stack, and take a snapshot."""
     (commands,) = read_command_blocks("docs/guides/snapshots.md")["Encrypt the snapshots with your own key"]
     return [command.replace("123456789012", ACCOUNT) for command in commands]
+
+
+def turn_on_bucket_keys(playground: Playground, bucket: str) -> None:
+    """Turn on S3 Bucket Keys, and keep the bucket's default key, as a company's compliance tool does."""
+    s3 = playground.client("s3")
+    configuration = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
+    configuration["Rules"][0]["BucketKeyEnabled"] = True
+    s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=configuration)
