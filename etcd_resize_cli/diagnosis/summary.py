@@ -70,11 +70,14 @@ def _describe_working_cluster(situation: Situation, severity: Severity, *, is_co
 
 
 def format_next_step(verdict: ClusterVerdict) -> str:
-    """Return the command to run next, or why no command can help yet. Return an empty string if there is neither."""
+    """Return the command to run next, or why a command is held back. Return an empty string if there is neither.
+
+    An obstacle applies only to the commands of its own finding. The remedies may still name others.
+    """
     findings, options = verdict.findings, verdict.situation.options
     if not (command := choose_next_command(findings, options)):
         obstacle = next((finding.obstacle for finding in findings if finding.obstacle), "")
-        return f"No command can help yet: {obstacle}." if obstacle else ""
+        return f"Some steps have to wait: {obstacle}." if obstacle else ""
     if not needs_connection(findings):
         return f"Next: {command}"
     connect = format_actions([Subcommand(("connect",))], options)

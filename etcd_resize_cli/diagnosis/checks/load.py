@@ -78,8 +78,13 @@ def defer_replacement_if_clients_leak(finding: Finding, situation: Situation) ->
 
     The load of every member counts, because the clients of a killed member move on to the others.
     """
+    command = format_actions(finding.actions, situation.options)
+    add_memory = f"run {command}" if command else "choose an InstanceType with more memory"
     if situation.report.select_problems("overload"):
-        return replace(finding, remedy="first remove the clients' excessive load", actions=())
+        remedy = (
+            f"first remove the clients' excessive load. If that load is intended and steady, {add_memory}"
+        )
+        return replace(finding, remedy=remedy, actions=())
     suspects = [
         f"{member.name} has {describe_largest_load(load)}"
         for member in situation.assessment.members
@@ -87,11 +92,10 @@ def defer_replacement_if_clients_leak(finding: Finding, situation: Situation) ->
     ]
     if not suspects:
         return finding
-    command = format_actions(finding.actions, situation.options)
     remedy = (
         f"{', '.join(suspects)}. If that number keeps growing, a client leaks them, and would fill a larger instance,"
-        " too (docs/incidents/overloaded-member.md). Otherwise, "
-    ) + (f"run {command}" if command else "choose an InstanceType with more memory")
+        f" too (docs/incidents/overloaded-member.md). Otherwise, {add_memory}"
+    )
     return replace(finding, remedy=remedy, actions=())
 
 

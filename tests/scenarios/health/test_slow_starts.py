@@ -270,3 +270,13 @@ def test_wait_names_a_partition_as_another_explanation_if_a_restart_hides_it() -
         assert "cannot reach each other at port 2380 look the same" in run_until_waiting(world, command)
     with pytest.raises(CommandError, match="check that they can reach each other"):
         repair(world)
+
+
+def test_status_does_not_deny_the_restart_that_it_offers_for_hung_members() -> None:
+    world = create_slow_stack(3, Durations(start=5, database_bytes=6 * GIB, quota_bytes=8 * GIB))
+    for host in world.hosts.values():
+        host.machine.is_frozen = True
+    run_until_waiting(world, "repair --yes")
+    output = run_command(world, "status").output
+    assert "etcd-resize restart etcd-2" in output
+    assert output.endswith("Some steps have to wait: a member is still starting.\n")

@@ -232,3 +232,11 @@ def test_no_replacement_is_advised_after_a_kill_if_a_leak_may_fill_it_again(
     assert "watch" in text
     assert command == (replacement if streams == 10 else "")
     assert (f"Otherwise, run etcd-resize {replacement}" in text) == (streams == 3_000)
+
+
+def test_more_memory_is_still_advised_after_a_kill_beside_a_warning_about_load(world: MonitoredStack) -> None:
+    world.agent_answers["etcd-2"] = {"memory_kills": 2}
+    world.etcd.metrics[world.etcd.members[2].id] = {"client_load": ClientLoad(leases=60_000)}
+    text, _ = run_status(world)
+    assert "60,000 leases" in text
+    assert "run etcd-resize replace --all InstanceType=t4g.medium" in text
