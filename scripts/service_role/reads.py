@@ -6,7 +6,8 @@ console output or launch templates. tests/scripts/test_read_patterns.py lists ev
 
 Hosted zones have no patterns, because IAM cannot tell a stack's zone from others. Nested stacks have none, because
 their events contain the properties of resources. The patterns for logs are narrow, because a subscription filter and
-an account's policy can contain the HTTP headers for another vendor's endpoint.
+an account's policy can contain the HTTP headers for another vendor's endpoint. KMS has none, because the policy of
+the certificates' key lists exact actions, and IAM can allow no more than that policy does.
 """
 
 from __future__ import annotations
@@ -19,7 +20,6 @@ READ_PATTERNS_BY_TYPE: Mapping[str, tuple[str, ...]] = {
     "AWS::Events::Rule": ("events:DescribeRule*", "events:List*"),
     "AWS::IAM::ManagedPolicy": ("iam:GetPolicy*", "iam:ListPolicy*"),
     "AWS::IAM::Role": ("iam:GetRole*", "iam:ListRole*"),
-    "AWS::KMS::Key": ("kms:GetKey*", "kms:ListKey*"),
     "AWS::Lambda::Function": ("lambda:Get*Config", "lambda:Get*Policy", "lambda:GetFunction*", "lambda:ListFunction*"),
     "AWS::Logs::LogGroup": ("logs:Get*Policy", "logs:ListTags*"),
     "AWS::S3::Bucket": ("s3:Get*Configuration", "s3:GetBucket*"),
