@@ -143,6 +143,19 @@ def test_members_that_a_rollback_could_not_bring_back_join_in_the_next_update() 
     }
 
 
+def test_update_of_a_setting_completes_the_incomplete_rollback_of_a_shrink() -> None:
+    world = FakeStack()
+    world.resize(3)
+    before = world.member_entries
+    world.reconcile(before[:1])
+    world.etcd.alarms = ("CORRUPT on etcd-1",)
+    world.roll_back_cluster(before)
+    assert world.list_member_names() == ["etcd-1"]
+    world.etcd.alarms = ()
+    world.resize(3, StabilizationSeconds="1")
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+
+
 def test_members_with_small_quota_do_not_rejoin_larger_database() -> None:
     """Regression test: the update after the rollback brought the old members back, and etcd refused all writes."""
     world, _ = raise_quota_and_roll_back(SMALL_QUOTA_BYTES + 1)

@@ -238,6 +238,29 @@ def test_snapshots_expire_after_retention_except_last_snapshot() -> None:
     assert rule["NoncurrentVersionExpiration"]
 
 
+@pytest.mark.parametrize(
+    ("key", "expected_rules"),
+    [
+        ("etcd/stacks/etcd/state.json", []),
+        ("etcd/members/etcd-1@10.0.0.2.json", []),
+        ("etcd/pki/authority", []),
+        ("etcd/client/client.key", []),
+        ("etcd/snapshots/last-20270101T000000Z.db", []),
+        ("etcd/snapshots/20270101T000000Z.db", ["snapshots"]),
+        ("etcd/restore/data.db", ["restored"]),
+    ],
+)
+def test_no_lifecycle_rule_expires_the_objects_of_another_folder(key: str, expected_rules: list[str]) -> None:
+    matching_rules = []
+    for rule in TEMPLATE["Resources"]["Snapshots"]["Properties"]["LifecycleConfiguration"]["Rules"]:
+        prefix = rule["Prefix"] if isinstance(rule["Prefix"], str) else rule["Prefix"]["Fn::Sub"]
+        if any("Expiration" in name for name in rule) and key.startswith(
+            prefix.replace("${ClusterName}", "etcd")
+        ):
+            matching_rules.append(rule["Id"])
+    assert matching_rules == expected_rules
+
+
 DIGEST = "5e" * 32
 
 
