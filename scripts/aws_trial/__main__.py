@@ -55,7 +55,7 @@ The trial creates these resources in the account {account}, in {region}:
 - an endpoint for S3 in that VPC, if it has none: this briefly interrupts open connections to S3 from that VPC
 - the stack {client}: a function that writes to the cluster
 - the stack {probes}: a function with a role, and briefly an SSM parameter and three secrets
-- the stack {keys}: a KMS key, a bucket, and a function with a role
+- the stack {keys}: a KMS key, two buckets, and a function with a role
 - the stack {instance}: an instance that is terminated at once
 - the stack {other_vpc}: an empty VPC
 - a bucket for sam's uploads, and one in another region

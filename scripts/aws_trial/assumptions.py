@@ -46,6 +46,9 @@ ASSUMPTIONS: Assumptions = {
     "The header `AES256` overrides the bucket's default KMS key, even a disabled one": (
         kms_keys.check_header_overrides_default_key
     ),
+    "With S3 Bucket Keys, the encryption context names the object only if the write opts out": (
+        kms_keys.check_write_can_opt_out_of_bucket_key
+    ),
     "A multipart upload names its KMS key, and its parts need `kms:Decrypt`, unlike a whole object": (
         kms_keys.check_only_parts_need_decrypt
     ),
@@ -242,6 +245,7 @@ CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckRe
         kms_keys.check_presigned_upload_gets_default_key,
         kms_keys.check_denial_names_kms_action,
         kms_keys.check_header_overrides_default_key,
+        kms_keys.check_write_can_opt_out_of_bucket_key,
         kms_keys.check_only_parts_need_decrypt,
         kms_keys.check_head_needs_no_key,
         kms_keys.check_etag_is_not_md5,

@@ -21,6 +21,15 @@ Resources:
       BucketEncryption:
         ServerSideEncryptionConfiguration:
           - ServerSideEncryptionByDefault: {SSEAlgorithm: 'aws:kms', KMSMasterKeyID: !GetAtt Key.Arn}
+  BucketWithBucketKey:
+    Type: AWS::S3::Bucket
+    DeletionPolicy: Retain
+    UpdateReplacePolicy: Retain
+    Properties:
+      BucketEncryption:
+        ServerSideEncryptionConfiguration:
+          - ServerSideEncryptionByDefault: {SSEAlgorithm: 'aws:kms', KMSMasterKeyID: !GetAtt Key.Arn}
+            BucketKeyEnabled: true
   Role: # The role may not write logs, so the function leaves no log group behind.
     Type: AWS::IAM::Role
     Properties:
@@ -34,14 +43,17 @@ Resources:
             Statement:
               - Effect: Allow
                 Action: [s3:AbortMultipartUpload, s3:GetObject, s3:PutObject]
-                Resource: !Sub ${Bucket.Arn}/*
+                Resource: [!Sub '${Bucket.Arn}/*', !Sub '${BucketWithBucketKey.Arn}/*']
               - Effect: Allow
                 Action: kms:GenerateDataKey
                 Resource: !GetAtt Key.Arn
                 Condition:
                   StringLike:
                     kms:ViaService: s3.*
-                    kms:EncryptionContext:aws:s3:arn: [!Sub '${Bucket.Arn}/allowed/*', !Sub '${Bucket.Arn}/encrypt-only/*']
+                    kms:EncryptionContext:aws:s3:arn:
+                      - !Sub ${Bucket.Arn}/allowed/*
+                      - !Sub ${Bucket.Arn}/encrypt-only/*
+                      - !Sub ${BucketWithBucketKey.Arn}/*
               - Effect: Allow
                 Action: kms:Decrypt
                 Resource: !GetAtt Key.Arn
@@ -92,4 +104,5 @@ Resources:
 Outputs:
   Key: {Value: !GetAtt Key.Arn}
   Bucket: {Value: !Ref Bucket}
+  BucketWithBucketKey: {Value: !Ref BucketWithBucketKey}
   Caller: {Value: !Ref Caller}

@@ -63,6 +63,8 @@ class KeyProbe(StrEnum):
     WRITE_WITHOUT_DECRYPT = "a write without Decrypt"
     HEAD_WITHOUT_DECRYPT = "a HEAD without Decrypt"
     READ_WITHOUT_DECRYPT = "a read without Decrypt"
+    WRITE_WITH_BUCKET_KEY = "a write that inherits an S3 Bucket Key"
+    WRITE_WITHOUT_BUCKET_KEY = "a write that opts out of the S3 Bucket Key"
     UPLOAD_START = "the start of a multipart upload"
     PART = "a part"
     UPLOAD_START_WITHOUT_DECRYPT = "the start of a multipart upload without Decrypt"

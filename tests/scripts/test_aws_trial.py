@@ -478,6 +478,7 @@ DENIED_DECRYPTION = S3Outcome({}, "AccessDenied", "User: x is not authorized to 
         (KeyProbe.DENIED_PRESIGNED_WRITE, S3Outcome()),
         (KeyProbe.READ_WITHOUT_DECRYPT, S3Outcome({}, "AccessDenied", "Access Denied")),
         (KeyProbe.WRITE_WITH_HEADER, WITH_KEY),
+        (KeyProbe.WRITE_WITHOUT_BUCKET_KEY, DENIED_DECRYPTION),
         (KeyProbe.PART_WITHOUT_DECRYPT, WITH_KEY),
         (KeyProbe.HEAD_WITHOUT_DECRYPT, DENIED_DECRYPTION),
         (KeyProbe.READ_WITH_DISABLED_KEY, S3Outcome({}, "InvalidRequest", "KMS.DisabledException")),

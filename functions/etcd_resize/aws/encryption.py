@@ -20,10 +20,14 @@ _KMS_DENIAL_PATTERN = re.compile(r"\bkms:[A-Z]|customer master key")
 """Matches the denials that S3 passes on from KMS. KMS also denies the decryption with a key that was deleted."""
 
 
-def build_encryption_parameters(kms_key: str = "") -> dict[str, str]:
-    """Return the parameters of a write that uses this KMS key, or else S3's own, whatever the bucket's default is."""
+def build_encryption_parameters(kms_key: str = "") -> dict[str, str | bool]:
+    """Return the parameters of a write that uses this KMS key, or else S3's own, whatever the bucket's default is.
+
+    The write opts out of S3 Bucket Keys, with which the encryption context would be the bucket's ARN. The policy of
+    the certificates' key, and the operators' policies for the copies, need the ARN of the object.
+    """
     if kms_key:
-        return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": kms_key}
+        return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": kms_key, "BucketKeyEnabled": False}
     return {"ServerSideEncryption": "AES256"}
 
 

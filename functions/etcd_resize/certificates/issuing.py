@@ -55,6 +55,7 @@ def ensure_function_credentials(authority: CertificateAuthority, *, renew: bool)
         if _has_legacy_client_bundle(authority):
             _issue_and_store_shared_client_bundle(authority)
         _normalize_stored_ca_bundles(authority, record)
+        _reencrypt_shared_credentials(authority)
     return Credentials(normalize_blocks(record["authority"]), record["certificate"], record["key"])
 
 
@@ -199,6 +200,16 @@ def _normalize_stored_ca_bundles(authority: CertificateAuthority, function_recor
         )
         if stored != bundle and have_same_certificates(stored, bundle):
             authority.key_store.replace_pki_object_if_unchanged(authority.cluster, name, bundle.encode())
+
+
+def _reencrypt_shared_credentials(authority: CertificateAuthority) -> None:
+    """Make the function's credentials and the client bundle readable again if they have an S3 Bucket Key.
+
+    Up to release 0.15, they inherited that setting from the bucket. Only the provider function can decrypt such an
+    object, because the KMS key's policy admits all other roles by the object's ARN.
+    """
+    for name in (FUNCTION_DOCUMENT, *(f"{CLIENT_BUNDLE_PREFIX}/{file}" for file in CLIENT_BUNDLE_FILES)):
+        authority.key_store.reencrypt_without_bucket_key(authority.cluster, name)
 
 
 def _read_shared_certificate_pem(authority: CertificateAuthority) -> bytes | None:

@@ -11,11 +11,11 @@ import json
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.encryption import translate_data_errors
+from etcd_resize.aws.encryption import build_encryption_parameters, translate_data_errors
 from etcd_resize.errors import EtcdResizeError
 from playground.client.account import PlaygroundError
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -74,6 +74,7 @@ def probe_default_key(account: TrialAccount, stack: str, facts: TrialObservation
     facts.default_key_arn = key_arn
     facts.key_outcomes |= _probe_whole_objects(client)
     facts.key_outcomes |= _probe_parts(client)
+    facts.key_outcomes |= _probe_bucket_key(replace(client, bucket=outputs["BucketWithBucketKey"]), key_arn)
     account.client("kms").disable_key(KeyId=key_arn)
     facts.key_outcomes |= _probe_disabled_key(client)
 
@@ -121,6 +122,16 @@ def _probe_parts(client: RoleClient) -> Outcomes:
             )
             client.call("abort_multipart_upload", key, UploadId=upload_id)
     return outcomes
+
+
+def _probe_bucket_key(client: RoleClient, key_arn: str) -> Outcomes:
+    """Write to a bucket that has S3 Bucket Keys. The role may use the key only if S3 names the object to KMS."""
+    return {
+        KeyProbe.WRITE_WITH_BUCKET_KEY: client.call("put_object", "inherited", Body=CONTENT),
+        KeyProbe.WRITE_WITHOUT_BUCKET_KEY: client.call(
+            "put_object", "opted-out", Body=CONTENT, **build_encryption_parameters(key_arn)
+        ),
+    }
 
 
 def _probe_disabled_key(client: RoleClient) -> Outcomes:
@@ -195,6 +206,16 @@ def check_header_overrides_default_key(facts: TrialObservations) -> CheckResult 
         KeyProbe.READ_WITH_HEADER_AND_DISABLED_KEY,
     )
     return _check_outcomes(facts, {probe: {"ServerSideEncryption": "AES256"} for probe in probes})
+
+
+def check_write_can_opt_out_of_bucket_key(facts: TrialObservations) -> CheckResult | None:
+    return _check_outcomes(
+        facts,
+        {
+            KeyProbe.WRITE_WITH_BUCKET_KEY: "kms:GenerateDataKey",
+            KeyProbe.WRITE_WITHOUT_BUCKET_KEY: {"SSEKMSKeyId": facts.default_key_arn},
+        },
+    )
 
 
 def check_only_parts_need_decrypt(facts: TrialObservations) -> CheckResult | None:

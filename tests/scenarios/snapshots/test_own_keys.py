@@ -7,6 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.aws.bucket import KeyStore
+from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.engine.restore_sources import describe_snapshot_as_source
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.etcd.proxy_client import ProxyClient
@@ -17,6 +19,7 @@ from etcd_resize.model.recovery_preview import LeaseSummary
 from etcd_resize.planning.replacement.self_update import WAIT_FOR_KEY
 from etcd_resize_cli.errors import CommandError
 from tests.support.fakes.recovery_steps import count_writes, create_stack, get_instance, repair, run_command
+from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
 from tests.support.fakes.simulated_recovery import SimulatedStack
 from tests.support.fakes.stack import FakeStack
 
@@ -57,6 +60,21 @@ def test_new_key_is_refused_if_s3_keeps_applying_another(
 ) -> None:
     monkeypatch.setattr(world.bucket, "probe_encryption", lambda _: KEY)
     assert "it is not the default key" in world.deploy(3, SnapshotKeyArn=OTHER_KEY).reason
+
+
+@pytest.mark.parametrize("unusable_keys", [set(), {KEY}], ids=["usable", "disabled"])
+def test_new_key_is_accepted_if_s3_applies_the_previous_one_for_a_while(
+    world: SimulatedStack, monkeypatch: pytest.MonkeyPatch, unusable_keys: set[str]
+) -> None:
+    s3, applied_at = world.bucket.s3, world.clock.now + 100
+    s3.unusable_keys |= unusable_keys
+
+    def probe_encryption(_folder: str) -> str:
+        with translate_data_errors("begin a test upload"):
+            return s3.use_key(KEY if world.clock.now < applied_at else OTHER_KEY, "UploadPart")
+
+    monkeypatch.setattr(world.bucket, "probe_encryption", probe_encryption)
+    assert world.deploy(3, SnapshotKeyArn=OTHER_KEY).ok
 
 
 @pytest.mark.parametrize("name", ["SnapshotKeyArn", "SnapshotCopyKeyArn"])
@@ -137,6 +155,25 @@ def test_stored_state_never_depends_on_the_key(world: SimulatedStack) -> None:
     assert {s3.object_keys[name] for name in s3.objects} == {""}
 
 
+def test_certificates_never_inherit_an_s3_bucket_key() -> None:
+    s3 = FakeS3(bucket_key_enabled=True)
+    KeyStore(BUCKET_NAME, KEY, client=s3).write_encrypted_pki_object("etcd", "pki/function", b"{}")
+    assert s3.has_bucket_key == {"etcd/pki/function": False}
+
+
+def test_update_reencrypts_the_shared_credentials_that_have_an_s3_bucket_key() -> None:
+    world = FakeStack(settings={"Tls": "on"})
+    world.resize(1)
+    s3 = world.bucket.s3
+    credentials = {
+        name: body for name, body in s3.objects.items() if re.search("/client/|/pki/function", name)
+    }
+    s3.has_bucket_key |= dict.fromkeys(credentials, True)
+    world.resize(1, StabilizationSeconds="1")
+    assert [s3.has_bucket_key[name] for name in credentials] == [False] * 4
+    assert credentials.items() <= s3.objects.items()
+
+
 # --- A key that has become unusable ---
 
 
@@ -196,9 +233,12 @@ def test_status_names_the_key_and_its_advice_leads_to_a_healthy_cluster(world: S
     assert "Next: etcd-resize replace etcd-3" in run_command(world, "status").output
 
 
-def test_status_warns_if_the_bucket_no_longer_applies_the_key(world: SimulatedStack) -> None:
+@pytest.mark.parametrize("default_key", ["", OTHER_KEY])
+def test_status_warns_if_the_bucket_no_longer_applies_the_key(
+    world: SimulatedStack, default_key: str
+) -> None:
     assert "SnapshotKeyArn" not in run_command(world, "status").output
-    world.bucket.s3.default_key = ""
+    world.bucket.s3.default_key = default_key
     assert f"not with SnapshotKeyArn {KEY}" in " ".join(run_command(world, "status").output.split())
     report = check_cluster_health(world.stack())
     assert report

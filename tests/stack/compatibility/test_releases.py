@@ -24,13 +24,14 @@ from playground.load.connections import Connections
 from playground.load.world import World
 from scripts.interface import files
 from scripts.release import read_version
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release, install_released_command
 from tests.support.processes.installers import KUBEADM, run_installer_cluster
 from tests.support.stacks.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
-from tests.support.stacks.kms_keys import create_key
+from tests.support.stacks.kms_keys import create_key, turn_on_bucket_keys
 from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
 pytestmark = pytest.mark.stack
@@ -92,6 +93,25 @@ def deploy_extra_member(
     else:
         values |= outputs  # The parameters have the same names as the outputs.
     return release.playground.deploy(extra_stack.stack, values, template=release.folder / template)
+
+
+def deploy_under_role_of_release(
+    release: BuiltRelease, world: World, shell: DocShell, request: pytest.FixtureRequest, **parameters: str
+) -> None:
+    """Create a stack of a release with one member, and give it the service role and the boundary of that release."""
+    playground = release.playground
+    deploy_role = (
+        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
+    )
+    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
+    request.addfinalizer(lambda: shell.run_commands(["etcd-resize role --delete"]))
+    role = playground.get_outputs("etcd-resize-role")
+    parameters |= {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
+    parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
+    deployment = playground.deploy(world.stack, parameters, template=release.template)
+    assert deployment.ok, deployment.reason
+    playground.start_stack_update(world.stack, {"LogRetentionDays": "7"}, RoleARN=role["RoleArn"])
+    assert playground.wait_for_stack_operation(world.stack) == "UPDATE_COMPLETE"
 
 
 def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
@@ -416,17 +436,7 @@ def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_age
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "keyless")
     shell, key = DocShell(world, tmp_path), create_key(playground)
-    deploy_role = (
-        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
-    )
-    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
-    request.addfinalizer(lambda: shell.run_commands(["etcd-resize role --delete"]))
-    role = playground.get_outputs("etcd-resize-role")
-    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
-    parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
-    assert playground.deploy(world.stack, parameters, template=release.template).ok
-    playground.start_stack_update(world.stack, {"LogRetentionDays": "7"}, RoleARN=role["RoleArn"])
-    assert playground.wait_for_stack_operation(world.stack) == "UPDATE_COMPLETE"
+    deploy_under_role_of_release(release, world, shell, request)
     put_key(world, b"kept")
     machines = world.fingerprint_machines()
 
@@ -447,6 +457,81 @@ def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_age
         names = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket, Prefix=folder)["Contents"]]
         assert {s3.head_object(Bucket=bucket, Key=name).get("SSEKMSKeyId") for name in names} == {key}
     assert read_test_keys(world) == {b"kept"}
+    world.delete()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
+def test_stack_with_keys_keeps_its_members_and_data_in_an_update_and_a_rollback_under_its_own_role(
+    release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "oldkeys")
+    shell, key = DocShell(world, tmp_path), create_key(playground)
+    ((*create_bucket, _, _),) = read_command_blocks("docs/guides/snapshots.md")[
+        "Copy snapshots to another region"
+    ]
+    shell.run_commands(create_bucket, {"my-copies": "oldkeys-copies"})
+    copies = {
+        "SnapshotCopyBucket": "oldkeys-copies",
+        "SnapshotCopyKeyArn": create_key(playground.with_region("eu-west-1")),
+    }
+    deploy_under_role_of_release(release, world, shell, request, SnapshotKeyArn=key, **copies)
+    put_key(world, b"kept")
+    (old_snapshot,) = re.findall(r"s3://\S+\.db", shell.run_commands(["etcd-resize snapshot"]))
+    machines, members = world.fingerprint_machines(), world.describe_members_by_id()
+
+    def assert_cluster_is_untouched_and_snapshots_work() -> None:
+        assert (world.fingerprint_machines(), world.describe_members_by_id()) == (machines, members)
+        assert read_test_keys(world) == {b"kept"}
+        ((bucket, name),) = re.findall(
+            r"s3://([^/]+)/(\S+\.db)", shell.run_commands(["etcd-resize snapshot"])
+        )
+        assert playground.client("s3").head_object(Bucket=bucket, Key=name)["SSEKMSKeyId"] == key
+        status = shell.run_commands(["etcd-resize status"])
+        assert ("SnapshotKeyArn" in status, "SnapshotCopy" in status) == (False, False), status
+
+    # The changed setting makes sure that Cluster gets an event.
+    with world.inject_fault("lose", "Update Custom::EtcdCluster"):
+        failed = playground.deploy(world.stack, {"ClusterSize": "1", "StabilizationSeconds": "3"})
+    assert (failed.status, "did not receive" in failed.reason) == ("UPDATE_ROLLBACK_COMPLETE", True), failed
+    assert_cluster_is_untouched_and_snapshots_work()
+    updated = playground.deploy(world.stack, {"ClusterSize": "1"})
+    assert updated.ok, updated.reason
+    assert_cluster_is_untouched_and_snapshots_work()
+    assert (playground.describe_stack(world.stack) or {})["RoleARN"].endswith(":role/etcd-resize")
+
+    put_key(world, b"key after the snapshot")
+    shell.run_commands([f"etcd-resize restore {old_snapshot} --yes"])
+    assert read_test_keys(world) == {b"kept"}
+    world.delete()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "release",
+    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.15.0"],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_manual_repairs_a_stack_whose_snapshots_and_certificates_have_bucket_keys(
+    release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "bucketkey")
+    shell = DocShell(world, tmp_path)
+    deploy_under_role_of_release(release, world, shell, request, SnapshotKeyArn=create_key(playground))
+    put_key(world, b"kept")
+    turn_on_bucket_keys(playground, playground.get_outputs(world.stack)["SnapshotsBucket"])
+    assert "kms:GenerateDataKey" in shell.run_commands(["! etcd-resize snapshot"])
+    world.resize(1, TlsAuthorities="1,2")  # The old release writes the certificates again, as in a renewal.
+    assert "kms:Decrypt" in shell.run_commands(["! etcd-resize status"])
+    machines = world.fingerprint_machines()
+
+    (way_out,) = read_command_blocks("docs/incidents/failed-snapshot.md")["S3 Bucket Keys"]
+    shell.run_commands(way_out)
+    operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
+    assert "1 of 1 members are healthy" in operator.run_commands(["etcd-resize status"])
+    assert "kept" in operator.run_commands(['eval "$(etcd-resize connect)"', "etcdctl get kept"])
+    assert world.fingerprint_machines() == machines
     world.delete()
 
 

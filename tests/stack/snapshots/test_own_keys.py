@@ -17,7 +17,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
-from tests.support.stacks.kms_keys import create_key, read_key_commands
+from tests.support.stacks.kms_keys import create_key, read_key_commands, turn_on_bucket_keys
 from tests.support.stacks.permissions import create_client, create_role, read_denials
 
 pytestmark = pytest.mark.stack
@@ -77,6 +77,9 @@ def test_key_guards_all_data_and_never_takes_the_cluster_hostage(
 
     operator.run_and_keep_environment([CONNECT, "etcdctl put /secrets/shop correct-horse", FILL_TWO_PARTS])
     snapshot = take_snapshot(operator)
+    turn_on_bucket_keys(
+        playground, get_bucket(world)
+    )  # From here on, the roles need both encryption contexts.
     operator.run_commands(
         [
             "etcd-resize snapshot --check",
@@ -229,6 +232,7 @@ def test_whole_life_with_keys_under_a_service_role(
         ],
         {
             "my-copies": bucket,
+            "alias/etcd-snapshots": f"alias/{bucket}",
             "123456789012": "000000000000",
             "role/on-call": f"role/{role}",
             "role/etcd*": f"role/{name}*",
@@ -261,6 +265,7 @@ def test_whole_life_with_keys_under_a_service_role(
         for logical, physical in playground.get_physical_ids(name).items()
         if logical.endswith("Role")
     ]
+    turn_on_bucket_keys(playground, get_bucket(world))
     operator.run_and_keep_environment([CONNECT, "etcdctl put kept 1", FILL_TWO_PARTS])
     operator.run_commands(
         ["etcd-resize resize 2", f"etcd-resize replace {name}-2", "etcd-resize snapshot --check"]

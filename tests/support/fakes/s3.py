@@ -43,6 +43,9 @@ class FakeS3:
     unusable_keys: set[str] = field(default_factory=set)
     object_keys: dict[str, str] = field(default_factory=dict)
     """The KMS key with which each object was written."""
+    bucket_key_enabled: bool = False
+    has_bucket_key: dict[str, bool] = field(default_factory=dict)
+    """Whether each object was written with an S3 Bucket Key."""
 
     exceptions = SimpleNamespace(NoSuchKey=NoSuchKey)
 
@@ -52,7 +55,11 @@ class FakeS3:
         if key not in self.objects:
             raise _build_error("NoSuchKey", "GetObject")
         self.use_key(self.object_keys.get(key, ""), "GetObject")
-        return {"Body": io.BytesIO(self.objects[key]), "ETag": self.compute_etag(key)}
+        return {
+            "Body": io.BytesIO(self.objects[key]),
+            "ETag": self.compute_etag(key),
+            "BucketKeyEnabled": self.has_bucket_key.get(key, False),
+        }
 
     def put_object(self, **request: Any) -> dict[str, str]:
         if hook := self.before_next_write:
@@ -67,6 +74,7 @@ class FakeS3:
             raise _build_error("PreconditionFailed", "PutObject")
         kms_key = request.get("SSEKMSKeyId", "") if "ServerSideEncryption" in request else self.default_key
         self.object_keys[key] = self.use_key(kms_key, "PutObject")
+        self.has_bucket_key[key] = bool(kms_key) and request.get("BucketKeyEnabled", self.bucket_key_enabled)
         self.objects[key] = request["Body"]
         return {"ETag": self.compute_etag(key)}
 
