@@ -9,6 +9,7 @@ import logging
 import os
 import re
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -58,6 +59,9 @@ KEEPALIVE_SECONDS = 60
 _TCP_KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)
 """The socket option for the idle time before keep-alive probes. macOS has a different name for it."""
 
+CLIENT_CREATION_LOCK = threading.Lock()
+"""A client of boto3 is thread-safe, but the session that creates it is not."""
+
 _T = TypeVar("_T")
 logger = logging.getLogger(__name__)
 
@@ -76,7 +80,8 @@ def create_client(
     With ``retry_throttling``, the client retries a throttled call for ten more seconds. AWS applies its rate limits
     to the whole account, and CloudFormation itself makes many calls during an update.
     """
-    client = boto3.client(service, config=config)
+    with CLIENT_CREATION_LOCK:
+        client = boto3.client(service, config=config)
     request_tokens.register_handlers(client.meta.events)
     if retry_throttling:
         client.meta.events.register("needs-retry", get_throttling_retry_delay)

@@ -7,6 +7,7 @@ takes effect after them, and is limited by time. It never shortens another retry
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -51,6 +52,8 @@ class _RetryBudget:
 
     seconds: float = math.inf
     lambda_context: Any = None
+    handler_thread: int = 0
+    """The thread whose retries use up ``seconds``. A background task must not take them from the required calls."""
 
     def get_remaining_seconds(self) -> float:
         if self.lambda_context is None:
@@ -69,6 +72,7 @@ def limit_retries(total_seconds: float = math.inf) -> Callable[[_Handler[_T]], _
         @wraps(handler)
         def handle_event(event: Any, context: Any) -> _T:
             _budget.seconds, _budget.lambda_context = total_seconds, context
+            _budget.handler_thread = threading.get_ident()
             try:
                 return handler(event, context)
             finally:
@@ -92,7 +96,7 @@ def get_outage_retry_delay(
     This is a handler for the event ``needs-retry``, which botocore emits after each attempt, even a successful one.
     """
     now, failure_times = time.monotonic(), request_dict["context"].setdefault(_CONTEXT_KEY, [])
-    if failure_times:
+    if failure_times and threading.get_ident() == _budget.handler_thread:
         _budget.seconds -= now - failure_times[-1]
     is_safe = (
         operation.name.startswith(READ_PREFIXES)

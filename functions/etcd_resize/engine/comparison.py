@@ -22,11 +22,14 @@ def compare_and_confirm(stack: ManagedStack, observed: ComparisonInput) -> Compa
     """Compare the members, and confirm the results that need further evidence. Without differences, this does no I/O.
 
     The members answer at slightly different times. One is therefore ahead only if it still is when the cluster is
-    asked again.
+    asked again. The same holds for the newest snapshot, which may have been taken after the members answered.
     """
     observed = replace(observed, terminated_instances={*_find_terminated_instances(stack, observed)})
     comparison = compare_members(observed)
-    if any(entry.kind == "ahead" and entry not in observed.earlier for entry in comparison.divergences):
+    is_member_ahead = any(
+        entry.kind == "ahead" and entry not in observed.earlier for entry in comparison.divergences
+    )
+    if is_member_ahead or any(problem.kind == "rolled-back" for problem in comparison.warnings):
         with suppress(Refused, Retryable):  # The member's data is safer if the result stands.
             later = stack.connect(observed.state).examine(observed.state.cluster_id, "", "").view
             if later.cluster_id == observed.state.cluster_id:

@@ -29,6 +29,7 @@ from etcd_resize.engine.services import create_services as create_common_service
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
 from etcd_resize.etcd import published, releases
+from etcd_resize.maintenance.deadline import BackgroundRead, Deadline, TopicReader, limit_reads, read_topic
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
@@ -59,6 +60,11 @@ from etcd_resize.model.text import format_command, protect_operand
 
 RELEASE_LOOKUP_TIMEOUT_SECONDS = 3.0
 """How long one check may look for newer releases of etcd. The next check continues the search."""
+GRACE_SECONDS = 12.0
+"""How long the topics that only inform may take once the members are tested. The lookups for automatic actions then
+get the same time."""
+OBSERVATION_TIMEOUT_SECONDS, AUTOMATION_TIMEOUT_SECONDS = 36.0, 42.0
+"""When all waits for the observations and for those lookups end at the latest. The function times out at 50 seconds."""
 
 
 def create_services() -> Services:
@@ -86,6 +92,7 @@ def check_cluster_health(
     Raises Refused if the stored state cannot be read, and Unreached if the proxy function does not respond. A
     cluster that does not respond is not an error, and is described in the report.
     """
+    deadline = Deadline(stack.services, OBSERVATION_TIMEOUT_SECONDS)
     services, cluster, state = stack.services, stack.cluster, stack.reload()
     if not state.reconciled_member_lists:
         return None
@@ -99,35 +106,64 @@ def check_cluster_health(
         quota=stack.settings.quota,
         is_joined=bool(stack.settings.endpoints),
     )
-    for topic, add_topic in _OPTIONAL_READS.items():
-        try:
-            observed = add_topic(stack, observed)
-        except Missing:  # The stored state is incomplete, which only a repair can change.
-            raise
-        except (Refused, Retryable) as error:
-            observed = observed.with_unknown(topic, error.problem.text)
-    name_check = NameCheck(stack, observed)
-    if tls := stack.settings.tls_settings:
-        observed = replace(
-            observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
-        )
-    observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
-    observed = _add_key_problem(stack, observed)
-    if on_demand:
-        observed = add_scheduled_stops(stack, add_live_data(stack, observed))
-    observed = add_comparison_and_history(stack, observed, store=not (read_only or on_demand))
+    reads = _start_reads(stack, observed, _READS_DURING_MEMBER_TESTS)
+    name_check = NameCheck(stack, observed, reads[Topic.SIZE], deadline)
+    observed = _observe_for_guards(stack, observed, deadline, read_only=read_only, on_demand=on_demand)
+    deadline.shorten_to(GRACE_SECONDS)
+    reads |= _start_reads(stack, observed, _select_reads_after_member_tests(stack, on_demand=on_demand))
+    for read in reads.values():
+        observed = read.merge_into(observed, deadline)
+    if observed.deployed and observed.deployed.status.is_changing and not observed.is_key_unusable:
+        # An update changes the bucket's default key before the stored settings.
+        observed = replace(observed, key_problem=None)
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(
             observed, problem=replace(problem, command=_suggest_command_to_fix_login(problem, stack))
         )
-    if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
-        archives = {**releases.ARCHIVE_CHECKSUMS, **services.find_published_releases(view.version)}
-        observed = replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
     running = new_members.describe_running_cluster(state, observed.view)
     observed = replace(
         observed, join_problems=tuple(new_members.find_join_problems(stack.stored_settings, running))
     )
-    return build_report(name_check.finish(_add_ami_details(stack, observed)))
+    return build_report(name_check.finish(observed))
+
+
+def _observe_for_guards(
+    stack: ManagedStack, observed: Observations, deadline: Deadline, *, read_only: bool, on_demand: bool
+) -> Observations:
+    """Add the members' health, and the other evidence on which the guards of commands and automatic actions rely.
+
+    The stored records are never abandoned. The listing of the snapshots can be slow, so it runs in the background, and
+    may take all the time that the function can spare. Without it, nothing is done automatically.
+    """
+    snapshot_read = BackgroundRead(stack, observed, Topic.SNAPSHOT, _add_newest_snapshot)
+    observed = read_topic(stack, observed, Topic.FUNCTION_CERTIFICATE, _add_function_certificate_expiry)
+    if tls := stack.settings.tls_settings:
+        observed = replace(
+            observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
+        )
+    stack = limit_reads(stack, deadline)
+    observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
+    observed = snapshot_read.merge_into(observed, deadline)
+    return add_comparison_and_history(stack, observed, store=not (read_only or on_demand))
+
+
+def _start_reads(
+    stack: ManagedStack, observed: Observations, readers: Mapping[Topic, TopicReader]
+) -> dict[Topic, BackgroundRead]:
+    """Start all these reads at once, so that a silent service costs only its own topics."""
+    return {topic: BackgroundRead(stack, observed, topic, read) for topic, read in readers.items()}
+
+
+def _select_reads_after_member_tests(stack: ManagedStack, *, on_demand: bool) -> dict[Topic, TopicReader]:
+    """Return the reads that need the members' results, or that would compete with their tests for the proxy."""
+    readers: dict[Topic, TopicReader] = {}
+    if stack.settings.snapshot_key:
+        readers[Topic.SNAPSHOT_KEY] = _add_key_problem
+    if stack.settings.version.name != releases.DISTRIBUTION:
+        readers[Topic.NEWER_ETCD] = _add_newer_etcd_release
+    if on_demand:
+        readers |= {Topic.LIVE_DATA: add_live_data, Topic.SCHEDULED_STOPS: add_scheduled_stops}
+    return readers
 
 
 def _suggest_command_to_fix_login(problem: Problem, stack: ManagedStack) -> str:
@@ -206,29 +242,24 @@ def _add_dns_problem(stack: ManagedStack, observed: Observations) -> Observation
     return replace(observed, dns_problem=stack.services.state_store.read_publication(stack.prefix).problem)
 
 
-_OPTIONAL_READS = {
-    Topic.SIZE: _add_stack_description,
-    Topic.SNAPSHOT: _add_newest_snapshot,
-    Topic.SNAPSHOT_CHECK: _add_last_snapshot_check,
-    Topic.SNAPSHOT_COPY: _add_offsite_copy_status,
-    Topic.FUNCTION_CERTIFICATE: _add_function_certificate_expiry,
-    Topic.DNS: _add_dns_problem,
-}
-"""The reads that only inform. If one fails, the report says that its topic is unknown."""
+def _add_newer_etcd_release(stack: ManagedStack, observed: Observations) -> Observations:
+    """Add the newest patch release of etcd, if the members run an older one."""
+    if not (view := observed.view):
+        return observed
+    archives = {**releases.ARCHIVE_CHECKSUMS, **stack.services.find_published_releases(view.version)}
+    return replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
 
 
 def _add_key_problem(stack: ManagedStack, observed: Observations) -> Observations:
-    """Test ``SnapshotKeyArn`` with the role that stores the snapshots, if the stack has such a key."""
-    if not (key := stack.settings.snapshot_key):
-        return observed
+    """Test ``SnapshotKeyArn`` with the role that stores the snapshots."""
+    key = stack.settings.snapshot_key
     try:
         used_key = stack.services.proxy.probe_encryption(stack.cluster)
     except (Refused, Retryable) as error:
         if error.problem.kind != "key":
-            return observed.with_unknown(Topic.SNAPSHOT_KEY, error.problem.text)
+            raise
         return replace(observed, key_problem=describe_unusable_key(key, error.problem))
-    # An update changes the bucket before the stored settings.
-    if used_key == key or (observed.deployed and observed.deployed.status.is_changing):
+    if used_key == key:
         return observed
     return replace(observed, key_problem=describe_bypassed_key(key, used_key))
 
@@ -266,6 +297,16 @@ def _add_ami_details(stack: ManagedStack, observed: Observations) -> Observation
         return replace(observed, image_lookup_problem=reason.problem)
 
 
+_READS_DURING_MEMBER_TESTS: Mapping[Topic, TopicReader] = {
+    Topic.SIZE: _add_stack_description,
+    Topic.SNAPSHOT_CHECK: _add_last_snapshot_check,
+    Topic.SNAPSHOT_COPY: _add_offsite_copy_status,
+    Topic.DNS: _add_dns_problem,
+    Topic.IMAGES: _add_ami_details,
+}
+"""The reads that only inform, and that need nothing from the members."""
+
+
 @limit_retries(total_seconds=RETRY_SECONDS)
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the cluster's health, start any automatic member replacement, and return the health report.
@@ -275,6 +316,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     """
     read_only = isinstance(event, Mapping) and event.get("action") == ReadHealthReport.wire_name
     stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])
+    deadline = Deadline(stack.services, AUTOMATION_TIMEOUT_SECONDS)
     max_snapshot_age = compute_max_snapshot_age(
         os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"])
     )
@@ -289,6 +331,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         on_demand=read_only,
         check_memory_mb=check_memory_mb,
     )
+    deadline.shorten_to(GRACE_SECONDS)
+    stack = limit_reads(stack, deadline)
     if report is None:
         if not read_only and _is_stack_being_created(stack):
             heartbeat.emit_heartbeat_metric(stack.name, stack.services.clock.time())

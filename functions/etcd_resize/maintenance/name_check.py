@@ -14,13 +14,11 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import EtcdResizeError, Refused, describe_bug
+from etcd_resize.errors import EtcdResizeError, Refused, Unavailable, describe_bug
+from etcd_resize.maintenance.deadline import BackgroundRead, Deadline
 from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.model.name_check import NameHistory
 from etcd_resize.planning.health import names
-
-TIMEOUT_SECONDS = 12.0
-"""How long the health report waits for Route 53 and for the lookups, counted from the start of the check."""
 
 logger = logging.getLogger(__name__)
 
@@ -28,37 +26,47 @@ logger = logging.getLogger(__name__)
 class NameCheck:
     """One check of the names. It runs in the background while the members are tested, and never raises an error."""
 
-    def __init__(self, stack: ManagedStack, observed: Observations) -> None:
-        """Start the check, unless the stack has no names for its clients, or may be changing them."""
+    def __init__(
+        self, stack: ManagedStack, observed: Observations, description: BackgroundRead, deadline: Deadline
+    ) -> None:
+        """Start the check, unless the stack has no names. ``description`` reads the stack from CloudFormation."""
         self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
-        self._deadline = self._clock.monotonic() + TIMEOUT_SECONDS
-        domain, tls = stack.settings.domain, stack.settings.tls_settings is not None
-        endpoints = derive_client_endpoints(observed.state, domain, tls=tls)
-        self._evidence = names.select_names_to_check(
-            observed.state, observed.deployed, domain, endpoints, observed.now
-        )
+        self._deadline = deadline
+        self._evidence: names.NameEvidence | None = None
         """The evidence so far. The background task replaces it after each step."""
         self._previous, self._failure, self._task = NameHistory(), "", None
-        if not (self._evidence and self._evidence.endpoint_names):
+        if not observed.state.dns_names:
             return
         try:
-            # The bucket's client remembers the version of each object, so only this thread may use it.
+            # The store remembers the version that it has read, so only the thread that writes the history may read it.
             self._previous = stack.services.state_store.read_health_history(stack.prefix).names
         except Refused as error:
             self._failure = error.problem.text
-            return
-        evidence = self._evidence = replace(self._evidence, history=self._previous)
-        if evidence.offers_addresses and not evidence.is_applicable:
-            return  # No client was ever given these names.
-        self._task = stack.services.run_in_background(lambda: self._observe(evidence))
+        self._task = stack.services.run_in_background(
+            lambda: self._observe(description.merge_into(observed, deadline))
+        )
 
-    def _observe(self, evidence: names.NameEvidence) -> None:
+    def _select_names(self, observed: Observations) -> names.NameEvidence | None:
+        """Return the names to check with their history, or None if the stack may be changing them."""
+        domain, tls = self._stack.settings.domain, self._stack.settings.tls_settings is not None
+        endpoints = derive_client_endpoints(self._state, domain, tls=tls)
+        evidence = names.select_names_to_check(
+            self._state, observed.deployed, domain, endpoints, observed.now
+        )
+        return replace(evidence, history=self._previous) if evidence and evidence.endpoint_names else evidence
+
+    def _observe(self, observed: Observations) -> None:
         """List the records, and look up the names that Route 53 serves."""
         try:
+            evidence = self._evidence = self._select_names(observed)
+            if self._failure or not (evidence and evidence.endpoint_names):
+                return
+            if evidence.offers_addresses and not evidence.is_applicable:
+                return  # No client was ever given these names.
             evidence = self._evidence = self._add_records(evidence)
             served = names.select_names_to_look_up(evidence, self._clock.time())
             # Lambda resumes an abandoned task in a later invocation, when its list of records is outdated.
-            if served and self._clock.monotonic() < self._deadline:
+            if served and self._deadline.remaining_seconds:
                 self._evidence = names.add_lookups(evidence, self._stack.services.proxy.resolve_names(served))
         except EtcdResizeError as error:
             self._failure = error.problem.text
@@ -82,13 +90,14 @@ class NameCheck:
         The history is stored even by a check on demand. ``repair`` writes a missing record right after such a check,
         and the next check must know that this record is new.
         """
+        if not (self._task and observed.deployed):
+            return observed
         try:
-            if self._task:
-                self._task.result(max(0.0, self._deadline - self._clock.monotonic()))
+            self._deadline.wait_for(self._task, "Route 53 or the proxy function")
             failure = self._failure
-        except TimeoutError:
-            failure = f"Route 53 or the proxy function has not answered within {TIMEOUT_SECONDS:.0f} s"
-        if (evidence := self._evidence) and self._task:
+        except Unavailable as error:
+            failure = error.problem.text
+        if (evidence := self._evidence) and evidence.endpoint_names:
             _store_history(self._stack, self._previous, evidence.history)
         observed = replace(observed, names=evidence)
         return observed.with_unknown(Topic.NAMES, failure) if failure else observed

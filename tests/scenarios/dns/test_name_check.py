@@ -15,7 +15,6 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.handlers import etcd_proxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.instance import reachability
-from etcd_resize.maintenance import name_check
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
@@ -482,7 +481,7 @@ def release() -> Iterator[threading.Event]:
 def test_report_does_not_wait_for_a_hanging_route_53(
     world: MonitoredNamedStack, monkeypatch: pytest.MonkeyPatch, release: threading.Event
 ) -> None:
-    monkeypatch.setattr(name_check, "TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("etcd_resize.handlers.health.GRACE_SECONDS", 0.5)
     monkeypatch.setattr(world.zone, "list_records", lambda _: release.wait() and [])
     services = replace(world.create_services(), run_in_background=run_in_thread)
     status = run_status(world, ManagedStack(services, STATE_PREFIX))

@@ -13,6 +13,7 @@ from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.retries import RESPONSE_RESERVE_SECONDS, limit_retries
 from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.engine.services import run_in_thread
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.handlers import maintenance
 from etcd_resize.model.records import State
@@ -69,6 +70,18 @@ def test_calls_of_one_invocation_share_a_total_that_the_next_one_gets_again(aws:
         return len(results)
 
     assert [count_successful_reads({}, None) for _ in range(2)] == [2, 2]
+
+
+def test_background_task_leaves_the_total_to_the_handler(aws: ScriptedAws) -> None:
+    def read_state_during_outage() -> str:
+        aws.fail_for(4, None, then=Response("{}"))
+        return Bucket("b").read_state("etcd")[1]
+
+    @limit_retries(total_seconds=5)
+    def read_in_both_threads(_event: object, _context: object) -> list[str]:
+        return [run_in_thread(read_state_during_outage).result(), read_state_during_outage()]
+
+    assert all(read_in_both_threads({}, None))
 
 
 @pytest.mark.parametrize(

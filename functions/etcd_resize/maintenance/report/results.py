@@ -48,6 +48,9 @@ class Topic(StrEnum):
     DNS = "the result of the last change of the DNS records"
     NAMES = "whether new clients can connect by name"
     LIVE_DATA = "the size of the current keys"
+    IMAGES = "the age of the members' images"
+    NEWER_ETCD = "whether etcd has a newer patch release"
+    SCHEDULED_STOPS = "whether AWS plans to stop an instance"
     HISTORY = "the history of the health checks"
 
 
@@ -184,8 +187,8 @@ class Observations:
 
     @property
     def is_key_unusable(self) -> bool:
-        """Return whether the user's KMS key is known to keep snapshots from being stored."""
-        return bool(self.key_problem and self.key_problem.kind == "key")
+        """Return whether the user's KMS key must count as unusable, because its test has failed or has no result."""
+        return Topic.SNAPSHOT_KEY in self.unknown or bool(self.key_problem and self.key_problem.kind == "key")
 
     @property
     def copy_age(self) -> float | None:

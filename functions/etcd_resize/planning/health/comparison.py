@@ -53,7 +53,7 @@ class ComparisonInput:
     later_revision: int = 0
     """A revision that the cluster has reported after all other answers, or 0 if it was not asked again."""
     newest_snapshot: str = ""
-    """The URI of the newest snapshot, which must have been looked up before the members were asked."""
+    """The URI of the newest snapshot. It may be newer than ``view``, but not than ``later_revision``."""
 
     @cached_property
     def own_view(self) -> ClusterView | None:

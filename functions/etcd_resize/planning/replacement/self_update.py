@@ -14,7 +14,9 @@ from etcd_resize.model.stack_status import Phase
 
 DIVERGED_CAUSE = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""
-WAIT_FOR_KEY = Wait("key", "SnapshotKeyArn is unusable, so no member is replaced automatically")
+WAIT_FOR_KEY = Wait(
+    "key", "the test upload with SnapshotKeyArn has not succeeded, so no member is replaced automatically"
+)
 """Without this wait, the stack would refuse the replacement, and the failed update would block all later ones."""
 REFRESH_PARAMETER = "RefreshDays"
 """The stack parameter that enables the automatic refresh of all members."""
