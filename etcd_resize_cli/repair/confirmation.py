@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
+from etcd_resize.errors import Problem
 from etcd_resize.model.recovery_preview import (
     LEASES_AUTO,
     LEASES_KEEP,
@@ -189,7 +190,7 @@ def _describe_recovery_source(source: RecoverySource) -> str:
     details = [
         *([f"revision {source.revision:,}"] if source.revision else []),
         *([f"complete until {_format_utc_time(source.complete_until)}"] if source.complete_until else []),
-        *filter(None, [source.problem]),
+        *filter(None, [str(Problem("snapshot", source.problem, source.remedy))]),
     ]
     return ", ".join([source.label, *details])
 

@@ -5,20 +5,23 @@ The functions may not stop a member's instance, so these calls use the user's pe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import time
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.report import (
     StoredMember,
 )
 from etcd_resize_cli.cloud import instance_power, power_failures
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.outages import RETRY_PAUSE_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
@@ -27,12 +30,17 @@ from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.cluster_connection import create_etcd_proxy_client
 from etcd_resize_cli.repair.progress import show_progress
 
+SERVER_ERROR_RETRY_SECONDS = 60.0
+"""How long a restart is attempted while EC2 answers with server errors, although it reports no failure of the zone."""
+
 
 class InstanceControl:
     """The calls to EC2 and to the instances' agents that a recovery needs."""
 
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
         self._account, self._stack, self._console = account, stack, console
+        self.failed_starts: list[RecoverySource] = []
+        """The members that may be stopped only because the calls to start them have failed."""
 
     def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
         """Return the members' instances, without the terminated ones unless ``managed`` has them."""
@@ -58,8 +66,9 @@ class InstanceControl:
         """
 
         def try_restart(instance: MemberInstance) -> bool:
-            return self._try_stop(instance, failed_zones) and self._try_ec2_action(
-                "start", instance, lambda: instance_power.start_instance(self._account, instance.id)
+            return all(
+                self._try_ec2_action(verb, instance, failed_zones, SERVER_ERROR_RETRY_SECONDS)
+                for verb in ("stop", "start")
             )
 
         failed_zones = self._list_failed_zones()
@@ -82,7 +91,9 @@ class InstanceControl:
             show_progress(self._console, "stopping the instances"),
             ThreadPoolExecutor(len(instances)) as pool,
         ):
-            results = pool.map(lambda instance: self._try_stop(instance, failed_zones), instances)
+            results = pool.map(
+                lambda instance: self._try_ec2_action("stop", instance, failed_zones), instances
+            )
             return [instance for instance, ok in zip(instances, results, strict=True) if not ok]
 
     def wait_for_terminations(self) -> list[MemberInstance]:
@@ -100,23 +111,40 @@ class InstanceControl:
         for warning in fencing.permit_automatic_stop(self._account, instances):
             self._console.print(warning)
 
-    def _try_stop(self, instance: MemberInstance, failed_zones: Collection[str]) -> bool:
-        """Stop an instance, and return whether it has stopped."""
-        timeout = fencing.choose_stop_timeout(instance, failed_zones)
-        return self._try_ec2_action(
-            "stop", instance, lambda: instance_power.stop_instance(self._account, instance.id, timeout)
-        )
-
-    def _try_ec2_action(self, verb: str, instance: MemberInstance, action: Callable[[], None]) -> bool:
-        """Perform the action, and return False if EC2 is unable to. Any other error, like a denial, is raised."""
-        try:
-            action()
-        except (ClientError, WaiterError) as error:
-            if not (code := power_failures.classify_error(error)):
-                raise
-            self._console.print(f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}.")
-            return False
+    def _try_ec2_action(
+        self, verb: str, instance: MemberInstance, failed_zones: Collection[str], retry_seconds: float = 0.0
+    ) -> bool:
+        """Stop or start an instance, and return False if EC2 is unable to. Raise any other error, like a denial."""
+        deadline = time.monotonic() + retry_seconds
+        while code := self._change_power(verb, instance, failed_zones):
+            is_explained = instance.zone in failed_zones or code in {
+                INSUFFICIENT_CAPACITY_CODE,
+                power_failures.TIMEOUT_CODE,
+            }
+            if is_explained or time.monotonic() >= deadline:
+                text = f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}"
+                self._console.print(f"{text}.")
+                if verb == "start" and not is_explained:
+                    self.failed_starts.append(
+                        RecoverySource(instance.member, problem=text, is_unexamined=True)
+                    )
+                return False
+            time.sleep(RETRY_PAUSE_SECONDS)
         return True
+
+    def _change_power(self, verb: str, instance: MemberInstance, failed_zones: Collection[str]) -> str:
+        """Stop or start an instance, and return the code of an error that lies with EC2, or an empty string."""
+        try:
+            if verb == "start":
+                instance_power.start_instance(self._account, instance.id)
+            else:
+                timeout = fencing.choose_stop_timeout(instance, failed_zones)
+                instance_power.stop_instance(self._account, instance.id, timeout)
+        except (ClientError, WaiterError) as error:
+            if code := power_failures.classify_error(error):
+                return code
+            raise
+        return ""
 
     def _list_failed_zones(self) -> Collection[str]:
         layout = survey.try_describe_layout(self._account, self._stack)

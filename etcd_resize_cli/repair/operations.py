@@ -11,6 +11,8 @@ from functools import partial
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.aws.encryption import translate_data_errors
+from etcd_resize.errors import Refused
 from etcd_resize.model.certificate_operations import RenewStackCertificates
 from etcd_resize.model.divergence import IsolationRequest
 from etcd_resize.model.records import State
@@ -170,8 +172,17 @@ class StackOperations:
         bucket = self.stack.get_output("SnapshotsBucket")
         source, key = parse_s3_uri(uri)
         copy = f"{self.stack.cluster_name}/restore/{get_file_name(key)}"
-        with show_progress(self.console, "copying the snapshot"):
-            self.account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
+        try:
+            with (
+                show_progress(self.console, "copying the snapshot"),
+                translate_data_errors(f"copy {uri} to {bucket}"),
+            ):
+                self.account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
+        except Refused as error:
+            if error.problem.kind != "key":
+                raise
+            denials.dismiss(error.__cause__ or error)
+            raise CommandError(str(error), "key") from error
         return f"s3://{bucket}/{copy}"
 
     # --- CloudFormation ---

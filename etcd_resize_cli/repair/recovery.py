@@ -10,6 +10,8 @@ from collections.abc import Collection
 from dataclasses import replace
 from uuid import uuid4
 
+from botocore.exceptions import ClientError
+
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.instance_status import READY, UNREACHABLE
 from etcd_resize.model.instances import MemberInstance
@@ -29,6 +31,7 @@ from etcd_resize.model.report import (
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )
+from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE, check_data_may_be_passed_over
 from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.fencing import (
     check_recovery_can_leave_running,
@@ -37,8 +40,6 @@ from etcd_resize.planning.recovery.fencing import (
 )
 from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery.sources import (
-    EXPIRED_SNAPSHOT_ADVICE,
-    check_unknown_data_is_given_up,
     find_current_members,
     find_members_with_unknown_data,
     indicates_damaged_data,
@@ -142,6 +143,8 @@ class Recovery:
             preview = self._add_unusable_members_to_release_0_6_preview(preview)
         if preview and not preview.sources and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
+        if preview and preview.sources:
+            self._check_failed_starts_are_given_up(preview)
         summary = _get_certain_summary(preview)
         request = _add_patroni_terms(self._request, summary)
         self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(summary)]
@@ -178,7 +181,7 @@ class Recovery:
         if not uri:
             raise CommandError(NO_DATA_MESSAGE)
         # The functions of release 0.5 do not check this themselves.
-        self._check_unknown_data_is_given_up(RecoverySource(uri=uri), self._find_members_with_unknown_data())
+        self._check_data_may_be_passed_over(RecoverySource(uri=uri), self._find_members_with_unknown_data())
         self._operations.print_and_confirm(
             [
                 "No member has its data any more. New instances begin with the newest snapshot:",
@@ -217,7 +220,7 @@ class Recovery:
         names = {source.member for source in excluded}
         sources = tuple(source for source in preview.sources if source.member not in names)
         unusable_members = (*self._find_members_with_unknown_data(), *excluded)
-        self._check_unknown_data_is_given_up(next(iter(sources), None), unusable_members)
+        self._check_data_may_be_passed_over(next(iter(sources), None), unusable_members)
         is_same_source = sources[:1] == preview.sources[:1]
         lease_summary = preview.lease_summary if is_same_source else None
         return replace(
@@ -237,11 +240,19 @@ class Recovery:
         )
         return find_members_with_unknown_data(state, survivors)
 
-    def _check_unknown_data_is_given_up(
+    def _check_failed_starts_are_given_up(self, preview: RecoveryPreview) -> None:
+        """Raise CommandError if a member cannot take part only because the calls to start it have failed."""
+        unusable = {source.member for source in preview.unusable_members or ()}
+        failed_starts = self._operations.instances.failed_starts
+        self._check_data_may_be_passed_over(
+            preview.sources[0], [source for source in failed_starts if source.member in unusable]
+        )
+
+    def _check_data_may_be_passed_over(
         self, source: RecoverySource | None, unusable_members: Collection[RecoverySource]
     ) -> None:
         try:
-            check_unknown_data_is_given_up(source, unusable_members, self._give_up)
+            check_data_may_be_passed_over(source, unusable_members, self._give_up)
         except Refused as reason:
             raise CommandError(str(reason)) from reason
 
@@ -369,6 +380,10 @@ class Recovery:
             except FunctionTimeoutError as error:
                 state = "Nothing has changed" if request.dry_run else STOPPED_AFTER_TIMEOUT_NOTE
                 raise CommandError(f"{error}. {state}. If it times out again, {TIME_LIMIT_REMEDY}") from error
+            except (ClientError, CommandError) as error:  # The function may have run in part.
+                if notes and not hasattr(error, "__notes__"):
+                    error.add_note(UNFINISHED_RECOVERY_NOTE)
+                raise
             if "FailedSource" in response:
                 raise _SourceFailedError(response["Refused"], response["FailedSource"])
             if "Refused" in response:

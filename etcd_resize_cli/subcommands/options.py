@@ -42,6 +42,15 @@ def add_yes_option(command: argparse.ArgumentParser, text: str = "do not ask for
 def add_recovery_options(command: argparse.ArgumentParser) -> None:
     """Add the options that ``etcd-resize repair`` and ``etcd-resize restore`` share."""
     command.add_argument(
+        "--give-up",
+        action="extend",
+        type=parse_member_list,
+        default=[],
+        metavar="MEMBERS",
+        help="after a lost quorum, go on without the data of these members or unreadable snapshots, like etcd-1,etcd-2,"
+        " even if it may be intact",
+    )
+    command.add_argument(
         "--leases",
         choices=LEASE_POLICIES,
         help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"

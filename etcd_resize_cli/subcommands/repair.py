@@ -25,22 +25,12 @@ from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import (
     add_recovery_options,
     add_yes_option,
-    parse_member_list,
 )
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize repair``."""
-    parser.add_argument(
-        "--give-up",
-        action="extend",
-        type=parse_member_list,
-        default=[],
-        metavar="MEMBERS",
-        help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact,"
-        " or pass over a snapshot whose KMS key is gone",
-    )
     parser.add_argument("--dry-run", action="store_true", help="only print the next steps")
     add_recovery_options(parser)
     add_yes_option(parser)

@@ -45,7 +45,7 @@ from etcd_resize_cli.subcommands.stack_changes import (
     warn_about_ignored_stack_options,
 )
 
-FULL_RESTORE_OPTIONS = ("leases", "abandon", *STACK_OPTIONS)
+FULL_RESTORE_OPTIONS = ("leases", "give_up", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
 
 
@@ -105,7 +105,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             finding := find_disowned_cluster(operations.observe_cluster())
         ):
             raise CommandError(f"{finding.text}. Run etcd-resize status, which prints the way out")
-        recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO, abandon=arguments.abandon)
+        recovery = Recovery(
+            operations,
+            leases=arguments.leases or LEASES_AUTO,
+            give_up=arguments.give_up,
+            abandon=arguments.abandon,
+        )
         earlier_snapshots = try_list_last_snapshots(account, stack)
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:

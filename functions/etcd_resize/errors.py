@@ -133,6 +133,13 @@ class EtcdResizeError(Exception):
         error.problem = problem
         return error
 
+    def list_causes(self) -> list[BaseException]:
+        """Return this error, followed by those that it was raised from. The last one is the root cause."""
+        causes: list[BaseException] = [self]
+        while (cause := causes[-1].__cause__) and cause not in causes:
+            causes.append(cause)
+        return causes
+
     def with_remedy(self, remedy: str) -> Self:
         """Return a copy of this error that has another remedy."""
         error = copy.copy(self)
@@ -176,6 +183,13 @@ class Forbidden(Refused):
 
 class Unavailable(Refused):
     """A call to AWS has got no response, a server error or throttling. A later attempt may succeed."""
+
+
+class UnusableSource(Refused):
+    """A snapshot or the data of a member is proved to be damaged, absent or incompatible.
+
+    A recovery or a deletion may then go on with older data, so never raise this for a call that has merely failed.
+    """
 
 
 class Missing(Refused):

@@ -23,7 +23,7 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
-from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused
+from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused, UnusableSource
 from etcd_resize.model.console import find_failure_line, find_last_line
 from etcd_resize.model.denials import WITHOUT_PROTECTION, DenialHint
 from etcd_resize.model.instances import (
@@ -75,16 +75,16 @@ class Instances:
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         descriptions = [entry for reservation in response for entry in reservation["Instances"]]
         if any(map(_is_terminated, descriptions)):
-            raise Refused(
+            raise UnusableSource(
                 f"{name} should run on {instance}, which is terminated", format_replacement_remedy([name])
             )
         addresses = [description.get("PrivateIpAddress") for description in descriptions]
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
-            raise Refused(text, "undo the change of its network interface")
+            raise UnusableSource(text, "undo the change of its network interface")
         if not any(is_from_nested_stack(description, stack_id) for description in descriptions):
             text = f"{name} should run on {instance}, but this stack did not create that instance"
-            raise Refused(text, "let only CloudFormation invoke the function")
+            raise UnusableSource(text, "let only CloudFormation invoke the function")
 
     def find_stack_ids_of_member_instances(self, provider: str) -> set[str]:
         """Return the IDs of the CloudFormation stacks that created the instances of the members.

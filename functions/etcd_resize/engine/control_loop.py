@@ -129,7 +129,8 @@ class ControlLoop:
                         HEALTH_TIMEOUT_SECONDS,
                         remedy=observe_error.problem.remedy,
                         extends_for_starts=True,
-                    )
+                    ),
+                    observe_error,
                 )
                 continue
             current_plan = plan(observed, self.progress)
@@ -147,7 +148,7 @@ class ControlLoop:
             except Retryable as step_error:
                 wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
-                    self._sleep_or_raise_on_timeout(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
+                    self._sleep_or_raise_on_timeout(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS), step_error)
                 else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
                     self._sleep_or_raise_on_timeout(replace(wait, poll_quickly=True))
 
@@ -230,10 +231,11 @@ class ControlLoop:
             "the members have not been healthy for long enough", POLL_INTERVAL_SECONDS
         )
 
-    def _sleep_or_raise_on_timeout(self, wait: Wait) -> None:
+    def _sleep_or_raise_on_timeout(self, wait: Wait, error: Retryable | None = None) -> None:
         """Sleep until the next poll, or raise GaveUp if the loop has already waited too long for the same cause.
 
-        The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed.
+        The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed. If the wait
+        follows an ``error``, that becomes the cause of GaveUp, so that a failed call does not pass for a silent member.
         """
         now = self.clock.monotonic()
         if wait.restarts_stabilization:
@@ -247,7 +249,7 @@ class ControlLoop:
             raise GaveUp(
                 f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
                 wait.remedy or CHECK_STATUS_REMEDY,
-            )
+            ) from error
         if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
             self._wait_logged_at = now
             logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)

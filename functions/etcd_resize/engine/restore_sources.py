@@ -1,30 +1,26 @@
-"""Check whether a snapshot can be restored, and choose the newest data from which a cluster can start."""
+"""Check whether a snapshot can be restored, and prepare it for that."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
-from etcd_resize.model.s3_uris import get_file_name
-from etcd_resize.model.snapshot_names import extract_revision
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery.data_loss import record_failure
 from etcd_resize.planning.recovery.plans import (
-    parse_snapshot_time,
-    rank_recovery_sources,
-    select_candidate_snapshots,
+    describe_unread_snapshot,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
-from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE, build_unreadable_snapshots_error
 from etcd_resize.planning.rules import find_quota_error
 from etcd_resize.planning.users import find_restored_cluster_login_error
 
@@ -89,7 +85,7 @@ class RestoreSources:
             )
         )
         if obstacle:
-            raise obstacle.with_context(f"cannot restore {uri}")
+            raise UnusableSource.from_problem(obstacle.with_context(f"cannot restore {uri}").problem)
         live_patroni = self.find_live_patroni(description.revision) if self.find_live_patroni else None
         return self.join_snapshot_parts_and_revoke_leases([uri], live_patroni)
 
@@ -133,76 +129,13 @@ class RestoreSources:
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
         return replace(snapshot, passwords=()), lease_summary
 
-    def choose_and_prepare_newest_source(
-        self,
-        members: Iterable[RecoverySource],
-        uris: Collection[str],
-        last_recovery: RecoveryRecord,
-        failed_uris: Collection[str] = (),
-        give_up: Collection[str] = (),
-    ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
-        """Choose the data from which a repair restarts the cluster: the newest usable member or snapshot.
-
-        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it. ``uris`` lists
-        all snapshots of the cluster, of which those in ``failed_uris`` are skipped.
-
-        Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
-        The last two are None if a member has the newest data. The list is empty if there is no data at all.
-
-        Raises Refused if the only sources are snapshots that cannot be restored, or if a KMS key blocks the newest
-        data, and ``give_up`` does not name its snapshot.
-        """
-        # A repair does not start from the copies that a failed deletion has made, which have other names.
-        file_name = get_file_name(last_recovery.snapshot_uri)
-        originals = [uri for uri in uris if get_file_name(uri) == file_name and parse_snapshot_time(uri)]
-        last_recovery = replace_origin_if_unreadable(self.services, last_recovery, originals)
-        snapshots = [
-            describe_snapshot_as_source(self.services, uri)
-            for uri in select_candidate_snapshots(uris, last_recovery)
-            if uri not in failed_uris
-        ]
-        dated_members = (
-            replace(
-                member,
-                complete_until=max(
-                    (older.complete_until for older in snapshots if 0 < older.revision <= member.revision),
-                    default=0.0,
-                ),
-            )
-            for member in members
-        )
-        sources = rank_recovery_sources(dated_members, snapshots)
-        for index, source in enumerate(sources):
-            others = [*sources[:index], *sources[index + 1 :]]
-            if source.needs_key and source.uri not in give_up:
-                raise build_unreadable_snapshots_error(sources[index:], give_up)
-            if source.member:
-                return [source, *others], None, None
-            try:
-                if not source.problem:
-                    return [source, *others], *self.validate_snapshot_and_revoke_leases(
-                        source.uri, LOGIN_MISMATCH_REMEDY
-                    )
-            except Refused as reason:
-                # An older snapshot might need no upload, and so no key, but it would lose writes.
-                if reason.problem.kind == "key":
-                    raise
-                sources[index] = replace(source, problem=str(reason))
-        if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
-            raise Refused(
-                f"no member has its data any more, and {unusable[0].problem}",
-                "choose another snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it."
-                f" {EXPIRED_SNAPSHOT_ADVICE}",
-            )
-        return [], None, None
-
     def read_newest_snapshot_members(self) -> tuple[str, ...]:
         """Return the etcd members that the newest snapshot lists, each as ``name@host``.
 
         The result is empty if there is no snapshot, or if it cannot be read.
         """
-        with suppress(Refused):
-            if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
+        if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
+            with suppress(Refused):
                 return self.services.restore_folder.describe_snapshot(newest[1]).members
         return ()
 
@@ -224,27 +157,21 @@ def replace_origin_if_unreadable(
     replaced = replace_expired_origin(last_recovery, uris)
     if (
         replaced != last_recovery
-        and describe_snapshot_as_source(services, last_recovery.snapshot_uri).problem
+        and describe_snapshot_as_source(services, last_recovery.snapshot_uri, last_recovery).problem
     ):
         return replaced
     return last_recovery
 
 
-def describe_snapshot_as_source(services: Services, uri: str) -> RecoverySource:
+def describe_snapshot_as_source(
+    services: Services, uri: str, last_recovery: RecoveryRecord
+) -> RecoverySource:
     """Describe the snapshot at ``uri`` as a candidate from which a repair could start.
 
-    The result has the snapshot's revision, or the reason why the snapshot is unreadable.
+    If the snapshot cannot be read, the result has the reason, and the revision that is known without reading it.
     """
+    source = describe_unread_snapshot(uri, last_recovery)
     try:
-        return RecoverySource(
-            "",
-            uri,
-            services.restore_folder.describe_snapshot(uri).revision,
-            parse_snapshot_time(uri),
-        )
+        return replace(source, revision=services.restore_folder.describe_snapshot(uri).revision)
     except Refused as reason:
-        source = RecoverySource("", uri, complete_until=parse_snapshot_time(uri), problem=str(reason))
-        if reason.problem.kind != "key":
-            return source
-        # The data is intact, so it keeps its rank.
-        return replace(source, revision=extract_revision(uri), problem=reason.problem.text, needs_key=True)
+        return record_failure(source, reason)

@@ -83,8 +83,15 @@ class RecoverySource:
     """The reason why the snapshot cannot be restored, or why the member's data cannot be read."""
     is_damaged: bool = False
     """Whether ``problem`` is known to lie in the data itself. After any other problem, the data may be intact."""
-    needs_key: bool = False
-    """Whether ``problem`` is that the snapshot's KMS key is unusable."""
+    is_unexamined: bool = False
+    """Whether ``problem`` is only a failed call, which says nothing about the member or the snapshot."""
+    remedy: str = ""
+    """The instructions that tell the user how to fix ``problem``."""
+
+    @property
+    def name(self) -> str:
+        """Return the name by which ``--give-up`` knows the source."""
+        return self.member or self.uri
 
     @property
     def label(self) -> str:

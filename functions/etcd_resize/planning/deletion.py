@@ -14,6 +14,7 @@ from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
 from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Condition, Quorum, join_names
+from etcd_resize.planning.recovery.data_loss import find_blocking_sources
 from etcd_resize.planning.recovery.plans import rank_recovery_sources, select_candidate_snapshots
 from etcd_resize.planning.recovery.snapshot_lineage import Lineage, classify_snapshot
 
@@ -59,6 +60,8 @@ class DeletionPlan:
     """Whether a quorum provides a snapshot, which then has all writes up to that moment."""
     source: RecoverySource | None = None
     """The newest data within reach, which is saved instead. It may lack acknowledged writes."""
+    repeats_failed_calls: bool = False
+    """Whether only a failed call keeps newer data from being saved, so that the deletion tries again while it can."""
     refusal: Problem | None = None
     """Why the members must not be terminated, even if the steps above succeed. The suggested command works only while
     the Lambda functions exist."""
@@ -88,9 +91,18 @@ def plan_deletion(evidence: DeletionEvidence) -> DeletionPlan:
         evidence.ec2_problem or _list_own_survivors(assessment)
     )
     refusals = [*_find_access_problems(assessment), *_find_stopped_instance_problems(assessment)]
+    kept = source or next(reversed(evidence.saved), None)
     if is_data_at_stake:
-        refusals += _find_unsaved_data_problems(evidence, source or next(reversed(evidence.saved), None))
-    return DeletionPlan(is_data_at_stake, source=source, refusal=next(iter(refusals), None))
+        refusals += _find_unsaved_data_problems(evidence, kept)
+    if blocking := find_blocking_sources(kept, evidence.failures if evidence.destroys_user_data else ()):
+        text = f"the newest data may not be saved ({blocking[0].problem})"
+        refusals.append(Problem("snapshot", text, blocking[0].remedy or RETRY_LATER_REMEDY))
+    return DeletionPlan(
+        is_data_at_stake,
+        source=source,
+        refusal=next(iter(refusals), None),
+        repeats_failed_calls=bool(blocking),
+    )
 
 
 def find_threat_to_foreign_voters(assessment: Assessment) -> Problem | None:

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, field
+from functools import partial
 from uuid import uuid4
 
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.certificates import revocation
 from etcd_resize.engine.control_loop import ControlLoop
+from etcd_resize.engine.failed_calls import retry_failed_calls
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused, Retryable, Unreached
+from etcd_resize.errors import GaveUp, Refused, Retryable, Unavailable, Unreached, UnusableSource
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.instance.agent import (
@@ -35,15 +37,20 @@ from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.sources import (
     find_current_members,
+    indicates_host_problem,
     is_current_cluster,
     may_have_hidden_quorum,
 )
 from etcd_resize.planning.recovery.staging import SECONDS_AFTER_STAGING
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
-UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
+UPLOAD_REMEDY = "check that its subnet may write to the bucket"
 
 logger = logging.getLogger(__name__)
+
+
+class UploadFailed(Unavailable):
+    """An instance could not upload its database, although the function can write to the bucket."""
 
 
 @dataclass(frozen=True)
@@ -84,9 +91,14 @@ class MemberDataClient:
         logger.info("%s uploads its data", member.identity.name)
         parts = self.stack.services.restore_folder.presign_database_part_uploads(self.stack.cluster, name)
         upload = self._request_upload_and_wait(member, name, [url for _, url in parts])
-        if not upload.parts:
-            raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
-        return UploadedDatabase([uri for uri, _ in parts[: upload.parts]], upload.md5)
+        if upload.parts:
+            return UploadedDatabase([uri for uri, _ in parts[: upload.parts]], upload.md5)
+        text = f"{member.identity.name} cannot upload its data: {upload.problem}"
+        if not upload.revision or indicates_host_problem(upload.problem):
+            raise UnusableSource(text, "check the volume of its instance")
+        # The instance reports only an HTTP status, but S3 tells the function why it rejects a write.
+        self.stack.services.restore_folder.check_writable(self.stack.cluster)
+        raise UploadFailed(text, UPLOAD_REMEDY)
 
     def upload_stopped_database(self, member: DesiredMember, revision: int) -> UploadedDatabase:
         """Upload the database of a stopped member, unless the search for Patroni clusters has just done so.
@@ -104,23 +116,29 @@ class MemberDataClient:
         database if ``may_upload`` allows that. Data before ``min_revision`` says nothing about the present, and neither
         does a cluster that a recovery has replaced.
         """
-        state = self.stack.state
-        gateway = self.stack.connect_to_endpoints(state.endpoints)
+        search = partial(self._search_for_patroni_clusters, min_revision, may_upload=may_upload)
         try:
-            view = _read_view_unless_no_member_responds(gateway)
-            if view and view.has_quorum:
-                if is_current_cluster(state, view):
-                    return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
-                logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
-            elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
-                status, upload = self._get_instance_status(member), self.upload_database(member)
-                if (
-                    status.stopped
-                ):  # A running etcd may write to its file, which is then unfit for a snapshot.
-                    self._searched_uploads[member, status.revision] = upload
-                return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
+            return retry_failed_calls(search, self.stack.services.clock, self.deadline)
         except (Refused, Retryable) as reason:
             logger.warning("cannot search the current data for Patroni clusters: %s", reason)
+            return None
+
+    def _search_for_patroni_clusters(
+        self, min_revision: int, *, may_upload: bool
+    ) -> tuple[PatroniCluster, ...] | None:
+        state = self.stack.state
+        gateway = self.stack.connect_to_endpoints(state.endpoints)
+        view = _read_view_unless_no_member_responds(gateway)
+        if view and view.has_quorum:
+            if is_current_cluster(state, view):
+                return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
+            logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
+        elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
+            status, upload = self._get_instance_status(member), self.upload_database(member)
+            # A running etcd may write to its file, which is then unfit for a snapshot.
+            if status.stopped:
+                self._searched_uploads[member, status.revision] = upload
+            return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
         return None
 
     def _find_member_with_newest_data(self, state: State, min_revision: int) -> DesiredMember | None:
@@ -225,7 +243,14 @@ class MemberDataClient:
             return Plan(goal, () if upload.name == name else (wait,))
 
         loop = ControlLoop({}, self.stack.services.clock, self.deadline)
-        return loop.run(lambda: self._get_instance_status(member).upload, plan_wait) or UploadResult()
+        try:
+            return loop.run(lambda: self._get_instance_status(member).upload, plan_wait) or UploadResult()
+        except GaveUp as reason:
+            if (
+                urls and loop.progress.waited_for == "upload"
+            ):  # S3 may be slow, so this is no fault of the member.
+                raise UploadFailed.from_problem(reason.problem) from None
+            raise
 
     def _get_instance_status(self, member: DesiredMember) -> InstanceStatus:
         return self.stack.services.proxy.get_instance_statuses([member.identity])[member.identity]

@@ -17,6 +17,7 @@ from etcd_resize.errors import (
     LockedOut,
     Refused,
     Retryable,
+    Unavailable,
     Unreached,
 )
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
@@ -61,8 +62,10 @@ class RecoveryObserver:
         them. The cluster must also have no members outside this stack. A restore of a working cluster needs
         administrative access to etcd.
         """
-        observation = Observation(
-            self._read_view_and_check_no_foreign_members(state), self.read_instance_statuses(state)
+        observation = self._preparation.retry(
+            lambda: Observation(
+                self._read_view_and_check_no_foreign_members(state), self.read_instance_statuses(state)
+            )
         )
         is_restore, has_quorum = bool(self._preparation.requested_snapshot), observation.has_quorum
         # A restore needs no data from an instance without an agent, so the command can stop it through EC2.
@@ -170,12 +173,13 @@ class RecoveryObserver:
     def try_read_cluster_view(self, endpoints: Iterable[str]) -> ClusterView | None:
         """Return the members and health of the cluster at these endpoints, or None if they cannot be read.
 
-        Raises LockedOut if etcd rejects the login of the Lambda functions, and Unreached if the proxy function could
-        not be invoked. In both cases, the cluster may be working.
+        Raises LockedOut if etcd rejects the login of the Lambda functions, and passes on the error of a failed call to
+        AWS. In both cases, the cluster may be working.
         """
+        gateway = self._stack.connect_to_endpoints(endpoints)
         try:
-            return self._stack.connect_to_endpoints(endpoints).view()
-        except (Forbidden, LockedOut, Unreached):
+            return gateway.view()
+        except (Forbidden, LockedOut, Unavailable, Unreached):
             raise
         except (Refused, Retryable) as reason:
             logger.info("%s", reason)

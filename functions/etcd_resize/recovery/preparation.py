@@ -6,12 +6,15 @@ This module changes neither the stored state nor a member's data.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
+from etcd_resize.engine.failed_calls import retry_failed_calls
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Wait
@@ -24,6 +27,8 @@ from etcd_resize.planning.recovery.phases import PreparedData, is_continuation
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import find_abandoned_members, find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
+
+_T = TypeVar("_T")
 
 logger = logging.getLogger(__name__)
 
@@ -58,13 +63,17 @@ class DataPreparation:
         elif request.snapshot:
             self.prepare_requested_snapshot()
 
+    def retry(self, step: Callable[[], _T]) -> _T:
+        """Return the result of a step, and repeat it for a while after a failed call to AWS."""
+        return retry_failed_calls(step, self._services.clock, self._deadline)
+
     def prepare_requested_snapshot(self) -> None:
         """Search the live data for Patroni clusters, and set ``requested_snapshot`` and ``lease_summary``.
 
         A repeated call reads the snapshot again only if the search has another result.
         """
-        self.requested_snapshot, self.lease_summary = (
-            self.restore_sources.prepare_snapshot_and_check_same_cluster(self._request.snapshot)
+        self.requested_snapshot, self.lease_summary = self.retry(
+            lambda: self.restore_sources.prepare_snapshot_and_check_same_cluster(self._request.snapshot)
         )
         self._check_patroni_is_paused_as_confirmed(self.lease_summary)
 
@@ -77,16 +86,15 @@ class DataPreparation:
 
     def upload_and_revoke_leases(self, member: DesiredMember) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Make a member upload its database, and return it as a snapshot without the leases to revoke."""
-        return self.restore_sources.join_snapshot_parts_and_revoke_leases(
-            self.member_data.upload_database(member).uris
-        )
+        upload = self.retry(lambda: self.member_data.upload_database(member))
+        return self.retry(lambda: self.restore_sources.join_snapshot_parts_and_revoke_leases(upload.uris))
 
     def check_final_snapshot_can_be_uploaded(
         self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
     ) -> None:
         """Raise Refused if the restore requires a final snapshot, and S3 would deny its upload.
 
-        That snapshot is optional if the cluster had already lost its quorum when the restore began. If a working
+        Nothing is checked if the cluster had already lost its quorum, because a stop then does no harm. If a working
         cluster has members that cannot upload, the snapshot comes from etcd instead.
         """
         is_resumed = last_recovery.unfinished and last_recovery.snapshot == self.requested_snapshot
@@ -127,12 +135,18 @@ class DataPreparation:
             default="",
         )
         if not newest or newest in survivors.legacy_member_names:
-            raise Refused("no instance can upload the newest data", "see docs/incidents/manual-repair.md")
+            raise UnusableSource(
+                "no instance can upload the newest data", "see docs/incidents/manual-repair.md"
+            )
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
         name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
-        upload = self.member_data.upload_stopped_database(members[newest], statuses[newest].revision)
-        uri = self._services.restore_folder.verify_and_store_snapshot(
-            self._stack.cluster, name, upload.uris, statuses[newest].version, upload.md5
+        upload = self.retry(
+            lambda: self.member_data.upload_stopped_database(members[newest], statuses[newest].revision)
+        )
+        uri = self.retry(
+            lambda: self._services.restore_folder.verify_and_store_snapshot(
+                self._stack.cluster, name, upload.uris, statuses[newest].version, upload.md5
+            )
         )
         logger.info("snapshot from %s: %s", newest, uri)
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from etcd_resize.engine.failed_calls import is_failed_call
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Retryable
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
@@ -29,9 +30,10 @@ from etcd_resize.planning.recovery.sources import (
 )
 from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 from etcd_resize.planning.users import get_reserved_user_names
+from etcd_resize.recovery.member_data import UploadFailed
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
-from etcd_resize.recovery.sources import RepairSources
+from etcd_resize.recovery.sources import KEEP_LEASES_REMEDY, RepairSources
 
 
 @dataclass(frozen=True)
@@ -126,7 +128,9 @@ class RecoveryPreviewer:
         if error := find_intact_majority_error(state, observation.view, survivors, self._request.give_up):
             raise error
         check_some_disk_has_room(survivors, self._request.give_up)
-        ranking = RepairSources(self._stack, self._request, self._preparation).rank(state, survivors)
+        ranking = RepairSources(self._stack, self._request, self._preparation).rank(
+            state, survivors, view=observation.view
+        )
         sources, lease_summary = list(ranking.sources), ranking.lease_summary
         if sources and (best := sources[0]).member and self._preparation.needs_upload(best.member, survivors):
             try:
@@ -136,7 +140,13 @@ class RecoveryPreviewer:
                 sources[0] = replace(
                     best, complete_until=max(best.complete_until, lease_summary.last_report_time)
                 )
-            except Refused as reason:
+            except (Refused, Retryable) as reason:
+                # Neither a subnet nor the user's key may keep etcd down, and the confirmation names the consequences.
+                if is_failed_call(reason) and not (
+                    isinstance(reason, UploadFailed) or reason.problem.kind == "key"
+                ):
+                    remedy = f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {KEEP_LEASES_REMEDY}"
+                    raise reason.with_remedy(remedy) from reason
                 sources[0] = replace(best, problem=str(reason))
         return RecoveryPreview(
             lease_summary,

@@ -26,19 +26,23 @@ from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.failed_calls import is_failed_call
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import estimate_first_member_bytes, find_starting_members
 from etcd_resize.errors import (
     REPAIR_COMMAND,
+    RETRY_LATER_REMEDY,
     EtcdResizeError,
     GaveUp,
     LockedOut,
     Refused,
     Retryable,
     Unfinished,
+    UnusableSource,
 )
+from etcd_resize.model.instance_status import READY, RESTORE_FAILED_PREFIX, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd, Wait
 from etcd_resize.model.records import IDLE, State
@@ -49,11 +53,18 @@ from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS, is_recovery_running
 from etcd_resize.planning.health.startup import is_first_member_merely_slow
 from etcd_resize.planning.recovery import phases, staging
+from etcd_resize.planning.recovery.data_loss import (
+    REPEAT_ADVICE,
+    find_blocking_sources,
+    is_evidence,
+    record_failure,
+)
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import (
+    find_members_with_data,
     indicates_damaged_data,
     indicates_host_problem,
     may_indicate_damaged_data,
@@ -132,22 +143,31 @@ class _RecoveryProcedure:
         """
         try:
             # A refusal must not take the lock from an update.
-            self._check_no_update_has_begun(state, self._observer.observe_and_check_recoverable(state))
+            self._observation = self._observer.observe_and_check_recoverable(state)
+            self._check_no_update_has_begun(state, self._observation)
         except WorksElsewhere as reason:
             if self._request.snapshot:
                 raise
             self._acquire_lock(state)
             return self._record_foreign_endpoints(reason.view)
         self._acquire_lock(state)
+        had_quorum = self._observation.has_quorum or bool(state.checkpoint and state.checkpoint.had_quorum)
         try:
             with self._keep_heartbeat():
                 return self._apply_steps_until_reply()
         except (Refused, Retryable) as reason:
-            error = reason.with_context("the cluster is unchanged") if self._undo_or_release() else reason
-            if self._failed_source:
-                return {"Refused": str(error), "FailedSource": self._failed_source}
-            if error is reason:
+            is_undone = self._undo_or_release()
+            if isinstance(reason, LockedOut) and not is_undone:  # The new cluster is running.
                 raise
+            error = reason.with_context(
+                phases.describe_cluster_after_failure(
+                    self._stack.state, is_undone=is_undone, had_quorum=had_quorum
+                )
+            )
+            if is_failed_call(reason) and not is_undone:
+                error = error.with_remedy(f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {REPEAT_ADVICE}")
+            if self._failed_source and is_evidence(reason):
+                return {"Refused": str(error), "FailedSource": self._failed_source}
             raise error from reason
 
     def _apply_steps_until_reply(self) -> RecoveryReply:
@@ -157,7 +177,7 @@ class _RecoveryProcedure:
             phases.ReportLostMembers: lambda _: self._build_replace_reply(self._observation.view),
             phases.StageData: self._stage_data,
             phases.BeginRecovery: self._begin_recovery,
-            phases.StopMembers: self._stop_members,
+            phases.StopMembers: lambda _: self._preparation.retry(self._stop_members),
             phases.TakeFinalSnapshot: self._take_final_snapshot,
             phases.PrepareData: self._prepare_data,
             phases.ReportNoData: self._report_no_data,
@@ -247,7 +267,7 @@ class _RecoveryProcedure:
         if has_new_settings or status.is_changing:
             raise Refused("a change of the stack has begun", "run this again when it has finished")
 
-    def _stop_members(self, _: phases.StopMembers) -> None:
+    def _stop_members(self) -> None:
         """Stop the etcd of all members, and wait until each has stopped or its instance is down."""
         commanded_instances = set[str]()
         left_running = find_instances_to_leave_running(
@@ -274,7 +294,10 @@ class _RecoveryProcedure:
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))
 
     def _take_final_snapshot(self, _: phases.TakeFinalSnapshot) -> None:
-        """Save the members' data. A failure ends the restore if the cluster was working, or if this was promised."""
+        """Save the members' data.
+
+        A failure ends the restore, unless the cluster had no quorum, and the data is unusable or given up.
+        """
         try:
             self._preparation.take_final_snapshot(self._observation.survivors, self._old_view)
         except (Refused, Retryable) as reason:
@@ -284,6 +307,15 @@ class _RecoveryProcedure:
                 raise reason.with_context(
                     f"cannot take the last snapshot, so nothing was restored (if the cluster stays down,"
                     f" {REPAIR_COMMAND} starts it with its data)"
+                ) from reason
+            names = sorted(find_members_with_data(self._stack.state, self._observation.survivors))
+            unsaved = [record_failure(RecoverySource(name), reason) for name in names]
+            if find_blocking_sources(None, unsaved, self._request.give_up):
+                raise Refused(
+                    f"cannot take the last snapshot, so nothing was restored: {reason.problem.text}",
+                    f"{reason.problem.remedy or RETRY_LATER_REMEDY}. A restore into a new stack, with --stack, leaves"
+                    " the members' data alone. To lose that data for good instead, repeat this command with"
+                    f" --give-up {','.join(names)}",
                 ) from reason
             logger.warning("there is no last snapshot: %s", reason)
         self._progress = replace(self._progress, needs_final_snapshot=False)
@@ -357,11 +389,13 @@ class _RecoveryProcedure:
         # Stopping may have taken minutes.
         elapsed_seconds = self._clock.time() - previous_state.lock.started_at
         try:
-            resize_cluster(
-                executor,
-                DnsPublisher(self._stack, executor.request),
-                self._stack.settings.timeout + elapsed_seconds,
-                is_rollback=False,
+            self._preparation.retry(
+                lambda: resize_cluster(
+                    executor,
+                    DnsPublisher(self._stack, executor.request),
+                    self._stack.settings.timeout + elapsed_seconds,
+                    is_rollback=False,
+                )
             )
         except Refused as reason:
             if not self._stack.state.cluster_id:
@@ -394,9 +428,10 @@ class _RecoveryProcedure:
 
         A full disk is a problem of one instance, but damaged data would fail on all of them.
         """
-        if isinstance(reason, LockedOut):  # The new cluster is already running.
+        # After LockedOut, the new cluster is already running. After a failed call, it may be.
+        if isinstance(reason, LockedOut) or is_failed_call(reason):
             raise reason
-        survivors, source = self._poll_instances(), self._data.source
+        survivors = self._poll_instances()
         status = survivors.statuses[member.identity]
         if is_first_member_merely_slow(status, estimate_first_member_bytes(self._stack, self._stack.state)):
             raise Refused(
@@ -407,38 +442,51 @@ class _RecoveryProcedure:
             ) from reason
         if self._request.lossless:  # The user has confirmed no choice of data.
             raise Refused(reason.problem.text, f"run {REPAIR_COMMAND} again") from reason
-        # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
-        output = status.last_message if status.stopped else status.fatal_error or status.last_message
-        is_damaged = indicates_damaged_data(output)
+        has_reported_failure = status.state != READY or status.last_message.startswith(RESTORE_FAILED_PREFIX)
+        if not (has_reported_failure or is_evidence(reason)):
+            raise reason
+        data = self._data
         self._progress = replace(
             self._progress, data=None, failed_members=(*self._progress.failed_members, member)
         )
-        candidates = phases.find_bootstrap_candidates(survivors, self._progress)
-        # If the instances are at fault, other data would fail in the same way.
-        if source and not candidates and indicates_host_problem(output):
-            names = ",".join(
-                sorted({*self._request.give_up, *(failed.name for failed in self._progress.failed_members)})
-            )
-            remedy = (
-                f"correct this on an instance, and run {REPAIR_COMMAND} again. To discard the data on these instances,"
-                f" and continue from a snapshot on new ones, add --give-up {names}"
-            )
-            raise Refused(reason.problem.text, remedy) from reason
-        if source and (source.member or is_damaged):
-            self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
-        elif source and not candidates and may_indicate_damaged_data(output):
-            remedy = (
-                f"either {source.label} is damaged, or the volume of {member.name} has failed. To go back further,"
-                " choose a snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it"
-            )
-            raise Refused(reason.problem.text, remedy) from reason
-        if (source and is_damaged) or not candidates:
-            raise reason
+        is_last_candidate = not phases.find_bootstrap_candidates(survivors, self._progress)
+        self._judge_source_after_failed_start(data, status, reason, is_last_candidate=is_last_candidate)
+        if is_last_candidate or (self._failed_source and self._failed_source.is_damaged):
+            raise UnusableSource.from_problem(reason.problem) from reason
         logger.warning("%s, so another member bootstraps the cluster", reason)
         self._observation = Observation(None, survivors)
         self._write_state_with_heartbeat(
             phases.enter_stopping(self._stack.state, self._observation, self._request.run_id)
         )
+
+    def _judge_source_after_failed_start(
+        self, data: PreparedData, status: InstanceStatus, reason: Refused, *, is_last_candidate: bool
+    ) -> None:
+        """Remember the source of a repair if it may be at fault, or raise Refused if the user must decide that."""
+        if not (source := data.source):
+            return
+        # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
+        output = status.last_message if status.stopped else status.fatal_error or status.last_message
+        is_damaged, failed_members = indicates_damaged_data(output), self._progress.failed_members
+        may_be_failed_download = data.snapshot and status.stopped and not may_indicate_damaged_data(output)
+        # If the instances or S3 are at fault, other data would fail in the same way.
+        if is_last_candidate and (
+            indicates_host_problem(output) or (source.member and may_be_failed_download)
+        ):
+            names = ",".join(sorted({*self._request.give_up, *(failed.name for failed in failed_members)}))
+            remedy = (
+                f"correct this on an instance or on its way to S3, and run {REPAIR_COMMAND} again. To discard the"
+                f" data on these instances, and continue from a snapshot on new ones, add --give-up {names}"
+            )
+            raise Refused(reason.problem.text, remedy) from reason
+        if is_damaged or (source.member and not may_be_failed_download):
+            self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
+        elif is_last_candidate and may_indicate_damaged_data(output):
+            remedy = (
+                f"either {source.label} is damaged, or the volume of {failed_members[-1].name} has failed. To go back"
+                " further, choose a snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it"
+            )
+            raise Refused(reason.problem.text, remedy) from reason
 
     # --- Undoing a recovery ---
 
@@ -450,7 +498,7 @@ class _RecoveryProcedure:
         if not self._stack.state.recovery.unfinished:
             return not self._progress.has_begun
         with suppress(EtcdResizeError), self._keep_heartbeat():
-            if self._try_resume_old_cluster():
+            if self._preparation.retry(self._try_resume_old_cluster):
                 return True
         with suppress(EtcdResizeError):  # A later event may hold the lock.
             state = self._stack.state
@@ -503,7 +551,7 @@ class _RecoveryProcedure:
             )
             return Plan("resume the cluster", () if are_back else (wait,))
 
-        with suppress(GaveUp):
+        with suppress(Refused):  # The recovery is already undone.
             self._executor.create_loop(None).run(
                 lambda: self._observer.try_read_cluster_view(state.endpoints), plan_wait
             )

@@ -5,22 +5,45 @@ This module changes neither the stored state nor a member's data.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+import math
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
+from etcd_resize.engine.restore_sources import (
+    LOGIN_MISMATCH_REMEDY,
+    describe_snapshot_as_source,
+    replace_origin_if_unreadable,
+)
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import REPAIR_COMMAND, Refused, Retryable
+from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused, Retryable, UnusableSource
+from etcd_resize.maintenance.offsite_copies import build_snapshot_copy_key
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.s3_uris import get_file_name
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.model.text import format_command
+from etcd_resize.planning.recovery.data_loss import (
+    EXPIRED_SNAPSHOT_ADVICE,
+    check_data_may_be_passed_over,
+    find_blocking_sources,
+    record_failure,
+)
 from etcd_resize.planning.recovery.phases import PreparedData
-from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.plans import (
+    MAX_SNAPSHOT_CANDIDATES,
+    MAX_UNREADABLE_SNAPSHOTS,
+    SurvivingMembers,
+    describe_unread_snapshot,
+    parse_snapshot_time,
+    rank_recovery_sources,
+    select_candidate_snapshots,
+)
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import (
-    check_unknown_data_is_given_up,
     describe_unreadable_database,
     find_abandoned_members,
     find_members_with_data,
@@ -29,6 +52,12 @@ from etcd_resize.planning.recovery.sources import (
 )
 from etcd_resize.recovery.preparation import DataPreparation
 
+FALLBACK_SEARCH_SECONDS = 60.0
+"""How long a repair looks for an older snapshot that it can offer, once it has failed to read a newer one."""
+KEEP_LEASES_REMEDY = (
+    "With --leases keep, a repair needs no upload, but it neither revokes leases nor pauses Patroni"
+)
+
 
 @dataclass(frozen=True)
 class SourceRanking:
@@ -36,7 +65,7 @@ class SourceRanking:
 
     sources: tuple[RecoverySource, ...]
     """The source that the repair uses, followed by the other candidates. It is empty if there is no usable data."""
-    unusable_members: tuple[RecoverySource, ...]
+    unusable_members: tuple[RecoverySource, ...] = ()
     """The members whose data is unknown, damaged or given up."""
     snapshot: RestoreSnapshot | None = None
     """The prepared snapshot if the first source is a snapshot, and otherwise None."""
@@ -53,16 +82,20 @@ class RepairSources:
     _preparation: DataPreparation
 
     def rank(
-        self, state: State, survivors: SurvivingMembers, skipped: Collection[RecoverySource] = ()
+        self,
+        state: State,
+        survivors: SurvivingMembers,
+        skipped: Collection[RecoverySource] = (),
+        view: ClusterView | None = None,
     ) -> SourceRanking:
         """Compare the members and the snapshots, except for the ``skipped`` ones and those that failed earlier.
 
-        Raises Refused if no member's data would be used while that of some member is unknown, unless the user has
-        given up that member.
+        Raises Refused if that would pass over data without evidence or consent, or if the only sources are snapshots
+        that cannot be restored. ``view`` has the revisions that the running members report themselves.
         """
         failed_sources = (*self._request.failed_sources, *skipped)
         members = {source.member: source for source in find_members_with_unknown_data(state, survivors)}
-        members |= {source.member: source for source in self._read_member_revisions(state, survivors)}
+        members |= {source.member: source for source in self._read_member_revisions(state, survivors, view)}
         for name in members.keys() & self._request.give_up:
             members[name] = replace(members[name], problem=members[name].problem or "you have given it up")
         members |= {source.member: source for source in failed_sources if source.member in members}
@@ -71,33 +104,109 @@ class RepairSources:
         abandoned = find_abandoned_members(state)
         # An abandoned member can have the highest revision, because etcd 3.4 does not bump it in a recovery.
         candidates = [source for source in usable if source.member not in abandoned] or usable
-        services = self._stack.services
-        uris = services.snapshots.list_snapshot_uris(self._stack.cluster)
-        last_recovery = backfill_recovery_record(
-            get_last_effective_recovery(state), uris, services.clock.time()
+        snapshots, origin = self._list_snapshots(state)
+        ranking, failures = self._prepare_newest_source(
+            _add_completion_times(candidates, snapshots), snapshots
         )
-        try:
-            sources, snapshot, lease_summary = (
-                self._preparation.restore_sources.choose_and_prepare_newest_source(
-                    candidates,
-                    uris,
-                    last_recovery,
-                    {source.uri for source in failed_sources},
-                    self._request.give_up,
-                )
-            )
-        except Refused as reason:
-            if reason.problem.kind != "key":
-                check_unknown_data_is_given_up(None, unusable, self._request.give_up)
-            raise
         # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
-        if not any(source.member and not source.revision for source in sources):
-            check_unknown_data_is_given_up(
-                next(iter(sources), None), unusable, self._request.give_up, abandoned
+        is_undecided = any(source.member and not source.revision for source in ranking.sources)
+        passed_over = [
+            source for source in (*unusable, *failures) if source.is_unexamined or not is_undecided
+        ]
+        check_data_may_be_passed_over(
+            next(iter(ranking.sources), None),
+            [*map(self._mention_copy, passed_over)],
+            self._request.give_up,
+            abandoned,
+        )
+        if not ranking.sources and (
+            failure := next((source for source in failures if source.uri != origin), None)
+        ):
+            raise UnusableSource(
+                f"no member has its data any more, and {Problem('snapshot', failure.problem, failure.remedy)}",
+                "choose another snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it."
+                f" {EXPIRED_SNAPSHOT_ADVICE}",
             )
-        return SourceRanking(tuple(sources), unusable, snapshot, lease_summary)
+        return replace(ranking, unusable_members=unusable)
 
-    def _read_member_revisions(self, state: State, survivors: SurvivingMembers) -> Iterator[RecoverySource]:
+    def _list_snapshots(self, state: State) -> tuple[list[RecoverySource], str]:
+        """Return the snapshots that the repair may use, and the URI from which the last recovery has started.
+
+        Only the newest few are read. The older ones are candidates only if AWS lets none of those be read.
+        """
+        services = self._stack.services
+        uris = self._preparation.retry(lambda: services.snapshots.list_snapshot_uris(self._stack.cluster))
+        recovery = backfill_recovery_record(get_last_effective_recovery(state), uris, services.clock.time())
+        # A repair does not start from the copies that a failed deletion has made, which have other names.
+        file_name = get_file_name(recovery.snapshot_uri)
+        originals = [uri for uri in uris if get_file_name(uri) == file_name and parse_snapshot_time(uri)]
+        recovery = replace_origin_if_unreadable(services, recovery, originals)
+        failed_uris = {source.uri for source in self._request.failed_sources}
+        candidates = select_candidate_snapshots(uris, recovery, MAX_UNREADABLE_SNAPSHOTS)
+        snapshots = [
+            describe_snapshot_as_source(services, uri, recovery)
+            for uri in candidates[:MAX_SNAPSHOT_CANDIDATES]
+            if uri not in failed_uris
+        ]
+        if all(source.problem for source in snapshots) and any(source.is_unexamined for source in snapshots):
+            snapshots += (
+                replace(describe_unread_snapshot(uri, recovery), is_unexamined=True)
+                for uri in candidates[MAX_SNAPSHOT_CANDIDATES:]
+                if uri not in failed_uris
+            )
+        return snapshots, recovery.snapshot_uri
+
+    def _prepare_newest_source(
+        self, members: Sequence[RecoverySource], snapshots: Sequence[RecoverySource]
+    ) -> tuple[SourceRanking, list[RecoverySource]]:
+        """Return the ranking that begins with the newest source that works, and the snapshots that had to be skipped.
+
+        The search goes on after a failed call, so that a refusal offers only a way on that works.
+        """
+        clock, give_up, search_until = self._stack.services.clock, self._request.give_up, math.inf
+        sources, failures = rank_recovery_sources(members, snapshots), list[RecoverySource]()
+        for index, source in enumerate(sources):
+            others = (*failures, *sources[index + 1 :])
+            if source.member:
+                return SourceRanking((source, *others)), failures
+            is_worth_trying = source.uri not in give_up if source.is_unexamined else not source.problem
+            if not is_worth_trying:
+                failures.append(source)
+                continue
+            if clock.monotonic() >= search_until:
+                failures.append(replace(source, problem="no time was left to read it", is_unexamined=True))
+                continue
+            prepare = partial(self._prepare_snapshot, source, others)
+            is_needed = source.uri not in give_up and search_until == math.inf
+            try:
+                return self._preparation.retry(prepare) if is_needed else prepare(), failures
+            except Refused as reason:
+                failures.append(record_failure(source, reason))
+            if find_blocking_sources(None, failures, give_up):
+                search_until = min(search_until, clock.monotonic() + FALLBACK_SEARCH_SECONDS)
+        return SourceRanking(()), failures
+
+    def _prepare_snapshot(self, source: RecoverySource, others: Sequence[RecoverySource]) -> SourceRanking:
+        """Validate a snapshot, revoke its leases, and return the ranking that begins with it."""
+        if source.is_unexamined:
+            revision = self._stack.services.restore_folder.describe_snapshot(source.uri).revision
+            source = RecoverySource("", source.uri, revision, source.complete_until)
+        snapshot, lease_summary = self._preparation.restore_sources.validate_snapshot_and_revoke_leases(
+            source.uri, LOGIN_MISMATCH_REMEDY
+        )
+        return SourceRanking((source, *others), snapshot=snapshot, lease_summary=lease_summary)
+
+    def _mention_copy(self, source: RecoverySource) -> RecoverySource:
+        """Add to the remedy of a snapshot that ``SnapshotCopyBucket`` may have the same data."""
+        if source.member or not (bucket := self._stack.settings.copy_bucket):
+            return source
+        copy = f"s3://{bucket}/{build_snapshot_copy_key(self._stack.stored_settings.stack_id, source.uri)}"
+        advice = f"If it has a copy, etcd-resize restore {format_command(copy)} brings back the same data"
+        return replace(source, remedy=". ".join(filter(None, (source.remedy, advice))))
+
+    def _read_member_revisions(
+        self, state: State, survivors: SurvivingMembers, view: ClusterView | None
+    ) -> Iterator[RecoverySource]:
         """Yield the revision of each responding member that has data, or the reason why it cannot be read."""
         members = find_members_with_data(state, survivors)
         for managed in survivors.responding_members:
@@ -108,15 +217,19 @@ class RepairSources:
             elif status.stopped or not status.upload:
                 yield RecoverySource(name, revision=status.revision)
             else:
-                yield self._read_revision_of_running_member(managed.desired, status)
+                yield self._read_revision_of_running_member(managed.desired, status, view)
 
     def _read_revision_of_running_member(
-        self, member: DesiredMember, status: InstanceStatus
+        self, member: DesiredMember, status: InstanceStatus, view: ClusterView | None
     ) -> RecoverySource:
+        read = partial(self._preparation.member_data.read_revision, member)
         try:
-            revision = self._preparation.member_data.read_revision(member)
+            revision = read() if member.name in self._request.give_up else self._preparation.retry(read)
         except (Refused, Retryable) as reason:
-            return RecoverySource(member.name, problem=reason.problem.text)
+            seen = view.find_member_by_url(member.identity.peer_url) if view else None
+            return record_failure(
+                RecoverySource(member.name, revision=seen.health.revision if seen else 0), reason
+            )
         if not revision:
             return describe_unreadable_database(member.name, status)
         return RecoverySource(member.name, revision=revision)
@@ -134,7 +247,7 @@ class RepairSources:
             # The ranking can be slow, so it is done only after a denial.
             sources = self.rank(state, survivors).sources
             if sources and sources[0].member and self._preparation.needs_upload(sources[0].member, survivors):
-                remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
+                remedy = f"{denial.problem.remedy}. {KEEP_LEASES_REMEDY}"
                 raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
 
     def choose_and_prepare(
@@ -155,9 +268,11 @@ class RepairSources:
         ranking = self.rank(state, survivors, stranded)
         source = next(iter(ranking.sources), None)
         if not source and failed_members:
-            raise Refused("there is no other data to start from", "see docs/incidents/manual-repair.md")
+            raise UnusableSource(
+                "there is no other data to start from", "see docs/incidents/manual-repair.md"
+            )
         if (source.revision if source else 0) < (self._request.min_revision or 0):
-            raise Refused(
+            raise UnusableSource(
                 f"the data of revision {self._request.min_revision} is no longer there",
                 f"run {REPAIR_COMMAND} again",
             )
@@ -170,3 +285,20 @@ class RepairSources:
         if owner in failed_members or lease_summary.changes_data:
             return PreparedData(source, snapshot, lease_summary=lease_summary)
         return PreparedData(source, owner=owner, lease_summary=lease_summary)
+
+
+def _add_completion_times(
+    members: Sequence[RecoverySource], snapshots: Sequence[RecoverySource]
+) -> list[RecoverySource]:
+    """Return the members, each with the time of the newest readable snapshot whose writes it has."""
+    readable = [snapshot for snapshot in snapshots if not (snapshot.problem or snapshot.is_unexamined)]
+    return [
+        replace(
+            member,
+            complete_until=max(
+                (older.complete_until for older in readable if 0 < older.revision <= member.revision),
+                default=0.0,
+            ),
+        )
+        for member in members
+    ]

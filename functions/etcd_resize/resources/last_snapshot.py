@@ -28,12 +28,15 @@ from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.deletion import DeletionEvidence, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS, find_pending_start
+from etcd_resize.planning.recovery.data_loss import record_failure
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_current_cluster
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 
 QUORUM_TIMEOUT_SECONDS = 120.0
 """How long a deletion waits for members that may be booting, or electing a leader."""
+FALLBACK_SECONDS = 180.0
+"""The time that a deletion keeps for saving older data and for its refusal, while it repeats a failed call."""
 POLL_INTERVAL_SECONDS = 5.0
 
 _T = TypeVar("_T")
@@ -78,7 +81,10 @@ class LastSnapshotSaver:
                     clock.sleep(POLL_INTERVAL_SECONDS)
                     continue
             logger.info("%s%s", PLAN_LOG_PREFIX, replace(plan, waits_for_quorum=False))
-            if plan.source:
+            if plan.repeats_failed_calls and clock.monotonic() < self._executor.deadline - FALLBACK_SECONDS:
+                self._failures = [failure for failure in self._failures if not failure.is_unexamined]
+                clock.sleep(POLL_INTERVAL_SECONDS)
+            elif plan.source:
                 self._try_to_save(plan.source, view)
             elif view and plan.takes_final_snapshot and not self._try_to_take_final_snapshot(view):
                 clock.sleep(POLL_INTERVAL_SECONDS)
@@ -157,13 +163,13 @@ class LastSnapshotSaver:
         try:
             uris = self._services.snapshots.list_snapshot_uris(self._stack.cluster)
         except Refused as error:
-            return (RecoverySource(problem=error.problem.text),)
+            return (record_failure(RecoverySource(), error),)
         recovery = backfill_recovery_record(
             get_last_effective_recovery(self._state), uris, self._services.clock.time()
         )
         recovery = replace_origin_if_unreadable(self._services, recovery, uris)
         return tuple(
-            describe_snapshot_as_source(self._services, uri)
+            describe_snapshot_as_source(self._services, uri, recovery)
             for uri in list_snapshot_candidates(uris, recovery)
         )
 
@@ -190,7 +196,7 @@ class LastSnapshotSaver:
             uri = self._retry(save, Refused, Retryable)
         except Refused as error:
             logger.warning("cannot save %s: %s", source.label, error)
-            self._failures.append(replace(source, problem=error.problem.text))
+            self._failures.append(record_failure(source, error))
         else:
             self._saved.append(source)
             self._executor.last_snapshot_uri = f"{uri} (it may lack the last writes)"

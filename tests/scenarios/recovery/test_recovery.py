@@ -111,7 +111,9 @@ def test_repair_that_needs_a_denied_upload_stops_nothing_and_names_the_way_out(
     assert request_recovery(world, "run-2", leases="keep") == {"Replace": "etcd-1, etcd-2"}
 
 
-@pytest.mark.parametrize("asked", [{"snapshot": SNAPSHOT_URI, "leases": "keep"}, {"own_data": "etcd-3"}])
+@pytest.mark.parametrize(
+    "asked", [{"snapshot": SNAPSHOT_URI, "leases": "keep", "give_up": ["etcd-3"]}, {"own_data": "etcd-3"}]
+)
 def test_cluster_without_a_quorum_comes_back_if_the_denied_upload_is_optional(
     monkeypatch: pytest.MonkeyPatch, asked: dict[str, Any]
 ) -> None:

@@ -245,7 +245,9 @@ def test_restore_without_quorum_warns_and_succeeds(*, uploads: bool) -> None:
     assert "has no quorum" in "".join(
         confirmation.describe_restore(fetch_preview(world, snapshot=snapshot), "", "auto")
     )
-    assert request_recovery(world, snapshot=snapshot) == {"Replace": "etcd-1, etcd-2"}
+    if not uploads:
+        assert request_recovery(world, snapshot=snapshot)["Refused"].endswith("--give-up etcd-3")
+    assert request_recovery(world, snapshot=snapshot, give_up=["etcd-3"]) == {"Replace": "etcd-1, etcd-2"}
     assert ("last-" in world.bucket.snapshots[-1]) == uploads
 
 

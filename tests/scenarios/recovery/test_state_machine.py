@@ -28,8 +28,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
 from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
-from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.workflow import RepairOutcome

@@ -9,7 +9,6 @@ import pytest
 
 from etcd_resize.aws.bucket import KeyStore
 from etcd_resize.aws.encryption import translate_data_errors
-from etcd_resize.engine.restore_sources import describe_snapshot_as_source
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.health import check_cluster_health
@@ -282,16 +281,13 @@ def test_repair_takes_no_older_snapshot_unless_the_newest_is_given_up(world: Sim
     disable_key(world)
     for number in (1, 2, 3):
         world.destroy(get_instance(world, number))
-    with pytest.raises(CommandError, match=f"{newest}, but its KMS key is unusable") as refusal:
+    with pytest.raises(
+        CommandError, match=f"{newest} may have the newest data.*{KEY} is disabled"
+    ) as refusal:
         repair(world)
     assert not world.state.recovery.number
     run_command(world, f"{str(refusal.value).rpartition('run etcd-resize ')[2].splitlines()[0]} --yes")
     assert count_writes(world) == 1
-
-
-def test_snapshot_that_is_unreadable_for_another_reason_does_not_blame_the_key(world: SimulatedStack) -> None:
-    source = describe_snapshot_as_source(world.create_services(), "s3://bucket/etcd/snapshots/missing.db")
-    assert (bool(source.problem), source.needs_key) == (True, False)
 
 
 def test_repair_uses_the_newest_snapshot_once_its_key_is_enabled_again(world: SimulatedStack) -> None:
@@ -299,7 +295,7 @@ def test_repair_uses_the_newest_snapshot_once_its_key_is_enabled_again(world: Si
     disable_key(world)
     for number in (1, 2, 3):
         world.destroy(get_instance(world, number))
-    with pytest.raises(CommandError, match="its KMS key is unusable"):
+    with pytest.raises(CommandError, match="make the KMS key usable again"):
         repair(world)
     world.bucket.s3.unusable_keys.clear()
     repair(world)

@@ -16,8 +16,8 @@ from etcd_resize.certificates import pki
 from etcd_resize.etcd.releases import can_defragment_safely
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.dns import PublicationRecord
+from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.recovery.plans import parse_snapshot_time, select_candidate_snapshots
-from etcd_resize.planning.recovery.sources import EXPIRED_SNAPSHOT_ADVICE
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes.ageing import pass_days
 from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, parse_certificate

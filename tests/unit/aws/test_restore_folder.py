@@ -8,13 +8,16 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, ReadTimeoutError
 from botocore.response import StreamingBody
 
 from etcd_resize.aws.restore_folder import RestoreFolder
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery.data_loss import is_evidence
+from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.restore_source import SNAPSHOT_URI, inspect_snapshot_bytes
 from tests.support.fakes.snapshots import build_snapshot
 
 
@@ -51,8 +54,48 @@ def test_database_that_was_uploaded_in_parts_is_restored_as_a_whole() -> None:
 
 
 def test_snapshot_with_a_wrong_checksum_is_refused() -> None:
-    with pytest.raises(Refused, match="is damaged"):
+    with pytest.raises(UnusableSource, match="is damaged"):
         prepare_snapshot({"snapshot.db": build_snapshot()[:-32] + bytes(32)})
+
+
+def test_file_of_another_format_is_unusable() -> None:
+    with pytest.raises(UnusableSource, match="not a snapshot"):
+        inspect_snapshot_bytes(b"text")
+
+
+def build_failing_folder(error: str | Exception) -> RestoreFolder:
+    """Return a folder whose reads fail with this exception, or with this error code of S3."""
+    effect = ClientError({"Error": {"Code": error}}, "GetObject") if isinstance(error, str) else error
+    return RestoreFolder("bucket", client=Mock(get_object=Mock(side_effect=effect), head_bucket=dict))
+
+
+@pytest.mark.parametrize(
+    "folder",
+    [build_failing_folder("NoSuchKey"), build_failing_folder("InvalidRange"), FakeBucket()],
+    ids=["absent", "empty", "fake"],
+)
+def test_snapshot_without_content_is_unusable(folder: RestoreFolder) -> None:
+    with pytest.raises(UnusableSource):
+        folder.describe_snapshot(SNAPSHOT_URI)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "SlowDown",
+        "AccessDenied",
+        "KMS.DisabledException",
+        "InvalidObjectState",
+        "NewCode",
+        ReadTimeoutError(endpoint_url="s3"),
+        OSError(28, "No space left on device"),
+    ],
+    ids=str,
+)
+def test_failed_read_is_no_evidence_about_the_snapshot(error: str | Exception) -> None:
+    with pytest.raises(Refused) as refusal:
+        build_failing_folder(error).describe_snapshot(SNAPSHOT_URI)
+    assert not is_evidence(refusal.value)
 
 
 def test_denied_upload_is_noticed_in_advance() -> None:

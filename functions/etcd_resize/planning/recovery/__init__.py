@@ -3,6 +3,7 @@
 - ``plans``: stop the members for a recovery, and choose the newest data.
 - ``phases``: decide the next step of a recovery, and compute the stored state of each phase.
 - ``sources``: decide whose data is usable, lost or unknown.
+- ``data_loss``: decide whether an operation may go on without some data.
 - ``snapshot_lineage``: decide which snapshots a recovery has made obsolete.
 - ``staging``: decide which member builds the new data of a restore while etcd still serves.
 - ``durations``: estimate how long the steps of a restore take.

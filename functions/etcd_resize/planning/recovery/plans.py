@@ -30,6 +30,8 @@ FIRST_RELEASE_WITH_STOP = (0, 5, 0)
 """The first release whose instances support the command to stop etcd."""
 MAX_SNAPSHOT_CANDIDATES = 3
 """The maximum number of snapshots that a repair tries if the newest ones cannot be restored."""
+MAX_UNREADABLE_SNAPSHOTS = 24
+"""How far back a repair looks for a snapshot that it can offer instead of those that AWS does not let it read."""
 MIN_AGENT_FREE_BYTES = 1_000_000
 """With less free space on the system's file system, an agent cannot be expected to write its own files."""
 
@@ -219,14 +221,24 @@ def parse_snapshot_time(uri: str) -> float:
     return name.time.timestamp() if name else 0.0
 
 
-def select_candidate_snapshots(uris: Iterable[str], last_recovery: RecoveryRecord) -> list[str]:
+def describe_unread_snapshot(uri: str, last_recovery: RecoveryRecord) -> RecoverySource:
+    """Describe a snapshot by its name, or by the record of the recovery that has started from it."""
+    revision = snapshot_names.extract_revision(uri)
+    if not revision and uri == last_recovery.snapshot_uri:
+        revision = last_recovery.revision - last_recovery.revision_bump
+    return RecoverySource("", uri, revision, parse_snapshot_time(uri))
+
+
+def select_candidate_snapshots(
+    uris: Iterable[str], last_recovery: RecoveryRecord, limit: int = MAX_SNAPSHOT_CANDIDATES
+) -> list[str]:
     """Return the snapshots that a repair may start from, newest first.
 
     These are the complete snapshots since the last recovery, and the one from which that recovery has started.
     """
     current = (uri for uri in uris if classify_snapshot(uri, last_recovery) == Lineage.CURRENT)
     newer = sorted(filter(parse_snapshot_time, current), key=parse_snapshot_time, reverse=True)
-    return [*newer, *filter(None, [last_recovery.snapshot_uri])][:MAX_SNAPSHOT_CANDIDATES]
+    return [*newer, *filter(None, [last_recovery.snapshot_uri])][:limit]
 
 
 def rank_recovery_sources(

@@ -1,4 +1,4 @@
-"""Decide whose data a repair can use, and whether it may go on without the data of the others.
+"""Decide whose data a repair can use, and whether a rebuild can help.
 
 A member's data is usable, known to be lost, or unknown. Only evidence makes it lost: EC2 has terminated the instance,
 the agent finds no data, or the database is damaged. This module does no I/O.
@@ -7,24 +7,18 @@ the agent finds no data, or the database is damaged. This module does no I/O.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import replace
-from itertools import takewhile
 
-from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
+from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.evidence import is_disk_full
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 
-EXPIRED_SNAPSHOT_ADVICE = (
-    "S3 keeps an expired snapshot for seven more days,"
-    " see docs/incidents/manual-repair.md#restore-an-expired-snapshot"
-)
 STEADY_UPTIME_SECONDS = 20
 """An etcd that cannot use its data exits sooner than this."""
 CRASH_LOOP_RESTARTS = 5
@@ -188,54 +182,6 @@ def _describe_silence(survivors: SurvivingMembers, managed: ManagedMember) -> st
         return f"its instance {managed.instance} does not answer"
     details = f" ({status.last_message})" if status.last_message else ""
     return f"its instance {managed.instance} answers, but does not report its data{details}"
-
-
-def check_unknown_data_is_given_up(
-    source: RecoverySource | None,
-    unusable_members: Iterable[RecoverySource],
-    give_up: Collection[str],
-    abandoned_members: Collection[str] = (),
-) -> None:
-    """Raise Refused if a repair would discard data that may be intact, without the data of any member in its place.
-
-    ``source`` is what the repair would start from, or None if there is nothing. A repair that starts from a member
-    needs no such consent, unless that is one of the ``abandoned_members``, whose data is that of an earlier cluster.
-    ``give_up`` names the members whose data the user has given up.
-    """
-    unknown = [member for member in unusable_members if not member.is_damaged]
-    is_current_member = bool(source and source.member and source.member not in abandoned_members)
-    if is_current_member or all(member.member in give_up for member in unknown):
-        return
-    reasons = "; ".join(f"{member.member}: {member.problem}" for member in unknown)
-    remedy = (
-        "check these instances for a full disk and their security group for the ports 2378 to 2380, and run"
-        f" {REPAIR_COMMAND} again. "
-    )
-    if source:
-        names = ",".join(sorted({*give_up, *(member.member for member in unknown)}))
-        remedy += (
-            f"To go back to {source.label} instead, and lose all later writes,"
-            f" run {REPAIR_COMMAND} --give-up {names}"
-        )
-    else:
-        remedy += (
-            "There is no usable snapshot. To give up the data of these members, look for an older one with"
-            " etcd-resize snapshot --list, and run etcd-resize restore with it."
-            f" {EXPIRED_SNAPSHOT_ADVICE}"
-        )
-    raise Refused(f"the newest data may still be on members that the repair cannot use ({reasons})", remedy)
-
-
-def build_unreadable_snapshots_error(sources: Iterable[RecoverySource], give_up: Collection[str]) -> Refused:
-    """Return the refusal to pass over the first of these ranked sources, whose KMS keys are unusable."""
-    blocked = [*takewhile(lambda source: source.needs_key, sources)]
-    names = format_command(",".join(sorted({*give_up, *(source.uri for source in blocked)})))
-    text = f"the newest data is in {blocked[0].label}, but its KMS key is unusable ({blocked[0].problem})"
-    remedy = (
-        "make the key usable again, and repeat this command. To continue from older data instead, and lose all"
-        f" later writes, run {REPAIR_COMMAND} --give-up {names}"
-    )
-    return Refused.from_problem(Problem("key", text, remedy))
 
 
 def find_intact_majority_error(
