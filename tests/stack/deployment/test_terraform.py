@@ -14,7 +14,7 @@ from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 from scripts.release import read_version
-from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.shared_build import install_shared_build
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
@@ -82,7 +82,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     ((role_command, generate_command, _, apply_command),) = read_command_blocks(
         "docs/guides/deployment-tools.md"
     )["Create or import a cluster"]
-    (documented_configuration,) = read_code_samples("docs/guides/deployment-tools.md", "hcl")
+    documented_configuration = (tools.ROOT / "examples/etcd.tf").read_text(encoding="utf-8")
     (list_commands,) = read_command_blocks("docs/guides/monitoring.md")["List all clusters"]
     newer = tools.SUPPORTED_ETCD_VERSIONS[-1]
     require_etcd(newer)
@@ -92,7 +92,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
         first.desk.run_commands([generate_command])
     first.desk.run_commands([role_command, generate_command])
     assert RESOURCE_ID_PATTERN.sub("", first.text) == RESOURCE_ID_PATTERN.sub("", documented_configuration), (
-        "the page has what the command prints"
+        "the example has what the command prints"
     )
     first.terraform.run("fmt", "-check", "etcd.tf")
     printed = first.run(apply_command)
