@@ -24,6 +24,7 @@ CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n(.*?)^ *```", re.DOTALL | re.MULTIL
 INLINE_COMMAND_PATTERN = re.compile(r"`((?:make|sam|aws|etcd-resize) [^`]*)`")
 SAM_SUBCOMMANDS = {"build", "deploy", "delete", "logs", "sync", "remote invoke"}
 HIGH_LEVEL_AWS_COMMANDS = {
+    ("login",),
     ("cloudformation", "deploy"),
     ("s3", "cp"),
     ("s3", "ls"),
@@ -115,9 +116,10 @@ def test_aws_commands_use_existing_operations_and_options() -> None:
     documented = find_commands("aws")
     assert len(documented) > 5
     for page, command in documented:
-        service, operation = command.split()[1:3]
-        if (service, operation) in HIGH_LEVEL_AWS_COMMANDS:
+        words = tuple(command.split()[1:3])
+        if words in HIGH_LEVEL_AWS_COMMANDS:
             continue
+        service, operation = words
         model = session.get_service_model(service.replace("s3api", "s3"))
         operations = {xform_name(name, "-"): model.operation_model(name) for name in model.operation_names}
         assert operation in operations, f"{page}: {command}"
