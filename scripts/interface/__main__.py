@@ -115,7 +115,7 @@ def main(archives: list[str]) -> str | None:
         lines = [
             f"\n# {files.get_archive_version(archive)}",
             *list_new_interface_entries(known_names, release),
-            *(name for name in extract_code_names(playground | release) if name not in known_names),
+            *(name for name in extract_code_names(playground | dict(release)) if name not in known_names),
         ]
         text += "\n".join([*lines, ""])
         PROMISED_FILE.write_text(text, encoding="utf-8")
