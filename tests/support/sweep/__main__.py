@@ -62,16 +62,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def run_world(world: SweptWorld, options: argparse.Namespace) -> Counter[str]:
     """Sweep one world, print its failures, and return its figures."""
     fraction = 0 if options.list else options.fraction
-    result = sweep_world(world, Selection(options.call, options.errors, options.durations, fraction, options.seed))
+    result = sweep_world(
+        world, Selection(options.call, options.errors, options.durations, fraction, options.seed)
+    )
     if options.list:
-        print(result.transcript, *(call for call in result.calls if re.search(options.call, str(call))), sep="\n")
-    figures = Counter(calls=len(result.calls), cases=result.case_count, runs=len(result.runs), exempt=0, failed=0)
+        print(
+            result.transcript,
+            *(call for call in result.calls if re.search(options.call, str(call))),
+            sep="\n",
+        )
+    figures = Counter(
+        calls=len(result.calls), cases=result.case_count, runs=len(result.runs), exempt=0, failed=0
+    )
     for case in result.runs:
-        violations = [text for text in case.violations if not find_exemption(world.name, str(case.fault), text)]
+        violations = [
+            text for text in case.violations if not find_exemption(world.name, str(case.fault), text)
+        ]
         if violations:
             figures["failed"] += 1
             print(f"Failed in {world.name}: {'; '.join(violations)}")
-            details = f"{case.fault}\n{case.transcript}" if options.verbose else str(case.fault)[:SHORT_LINE_WIDTH]
+            details = (
+                f"{case.fault}\n{case.transcript}" if options.verbose else str(case.fault)[:SHORT_LINE_WIDTH]
+            )
             print(textwrap.indent(details, "    "))
         elif case.violations:
             figures["exempt"] += 1

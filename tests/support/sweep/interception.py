@@ -6,6 +6,7 @@ same arguments, over a boto3 client that fails. So the product meets exactly wha
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import re
@@ -60,12 +61,16 @@ class _FailingClient:
 class _InterceptedAdapter:
     """A fake adapter whose methods pass through the interceptor."""
 
-    def __init__(self, interceptor: Interceptor, name: str, fake: object, create_real: Callable[[], Any]) -> None:
+    def __init__(
+        self, interceptor: Interceptor, name: str, fake: object, create_real: Callable[[], Any]
+    ) -> None:
         self._interceptor, self._name, self._fake, self._create_real = interceptor, name, fake, create_real
 
     def __getattr__(self, method: str) -> Any:
         return self._interceptor.wrap_function(
-            f"{self._name}.{method}", getattr(self._fake, method), lambda: getattr(self._create_real(), method)
+            f"{self._name}.{method}",
+            getattr(self._fake, method),
+            lambda: getattr(self._create_real(), method),
         )
 
 
@@ -125,6 +130,8 @@ class Interceptor:
                 return call_fake()
             with patch.object(boto3, "client", partial(_FailingClient, kind, self.failed_requests)):
                 result = get_real()(*arguments, **keywords)
+                if inspect.isgenerator(result):  # It would send its request only after the patch has ended.
+                    result = iter([*result])
             return result if self.failed_requests else call_fake()
 
         return call
@@ -150,7 +157,9 @@ class Interceptor:
         store = self.wrap_adapter("proxy_bucket", bucket, partial(_create_real_service, "snapshots"))
         return EtcdProxy(
             *(
-                getattr(store, dependency.__name__) if getattr(dependency, "__self__", None) is bucket else dependency
+                getattr(store, dependency.__name__)
+                if getattr(dependency, "__self__", None) is bucket
+                else dependency
                 for dependency in dependencies
             )
         )
@@ -167,7 +176,10 @@ class Interceptor:
     def _respond_to_command(
         self, respond: Callable[..., Document], region: str, service: str, operation: str, request: Document
     ) -> Document:
-        call_fake, name = partial(respond, region, service, operation, request), f"command.{service}.{operation}"
+        call_fake, name = (
+            partial(respond, region, service, operation, request),
+            f"command.{service}.{operation}",
+        )
         if operation == "invoke":
             name += f".{request['FunctionName'].rpartition('-')[2]}.{json.loads(request['Payload']).get('do', '')}"
         if kind := self._choose_error(name.rstrip("."), request, call_fake):
@@ -175,12 +187,16 @@ class Interceptor:
             raise kind.build_error(service)
         return call_fake()
 
-    def _choose_error(self, operation: str, arguments: object, call_fake: Callable[[], object]) -> ErrorKind | None:
+    def _choose_error(
+        self, operation: str, arguments: object, call_fake: Callable[[], object]
+    ) -> ErrorKind | None:
         """Return how this call fails, if it does. An unanswered call takes effect, and lasts until its timeout."""
         if self.before_call:
             self.before_call(operation, find_target(arguments))
         fault, clock = self.fault, self._world.clock
-        is_affected = fault and fault.call.operation == operation and fault.call.target == find_target(arguments)
+        is_affected = (
+            fault and fault.call.operation == operation and fault.call.target == find_target(arguments)
+        )
         if not (fault and is_affected and fault.record_attempt(clock.now)):
             return None
         if fault.kind == ErrorKind.UNANSWERED:

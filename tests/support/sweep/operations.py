@@ -108,3 +108,5 @@ class SweptWorld:
     """Whether the operation refuses or waits even without an error. Nothing is then left to finish."""
     includes_update: bool = False
     """Whether calls also fail once a stack update has begun. Most recoveries end with a replacement, so few need it."""
+    covered_caller: str = ""
+    """A function of the product whose calls another world fails in the same situation."""

@@ -99,7 +99,9 @@ def _prepare_process() -> Iterator[None]:
 class _ForkingRun:
     """A run without an error, from which the cases branch off."""
 
-    def __init__(self, world: SweptWorld, selection: Selection, reference: Operation, result: WorldResult) -> None:
+    def __init__(
+        self, world: SweptWorld, selection: Selection, reference: Operation, result: WorldResult
+    ) -> None:
         self._world, self._selection, self._result = world, selection, result
         self._expected, self._expected_updates = reference.observe_outcome(), reference.updates
         self._operation: Operation = world.prepare()
@@ -139,7 +141,7 @@ class _ForkingRun:
             return
         recovery = self._operation.world.state.recovery
         call = OutsideCall(operation, target, recovery.phase if recovery.unfinished else "", find_call_site())
-        if call in self._result.calls:
+        if call in self._result.calls or self._world.covered_caller in dict(call.site):
             return
         for kind in self._selection.choose_errors(self._world, call):
             pending = [*self._selection.durations]
@@ -177,7 +179,9 @@ class _ForkingRun:
             if not (self._world.holds_back or self._operation.is_finished):
                 self._fingerprint = self._operation.compute_fingerprint()
                 # Many faults stop the operation in the same state, from which an earlier case has finished it.
-                if any(run.fingerprint == self._fingerprint and not run.violations for run in self._result.runs):
+                if any(
+                    run.fingerprint == self._fingerprint and not run.violations for run in self._result.runs
+                ):
                     self._report(fault)
                 self._operation.finish()
             violations = tuple(find_violations(self._operation.observe_outcome(), self._expected))

@@ -19,6 +19,9 @@ from tests.support.fakes.named_stack import NamedStack
 from tests.support.fakes.recovery_stacks import add_readable_snapshot
 from tests.support.fakes.simulated_recovery import Database, Host, SimulatedStack
 
+SPLIT_CLUSTER_ID = 0xBAD
+"""The ID of a cluster that somebody has restored on a member by hand."""
+
 
 class _TrackingBucket(FakeBucket):
     """A bucket in which the snapshots that the functions store have a content, and can be restored."""
@@ -62,7 +65,9 @@ class SweptStack(SimulatedStack, NamedStack):
         self.etcd.get_health = partial(self._add_revision, self.etcd.get_health)  # type: ignore[method-assign]
 
     def _find_member_host(self, member: Member) -> Host | None:
-        return next((host for host in self.hosts.values() if host.machine.identity.peer_url in member.peer_urls), None)
+        return next(
+            (host for host in self.hosts.values() if host.machine.identity.peer_url in member.peer_urls), None
+        )
 
     def _add_revision(self, get_health: Callable[[Member], Health], member: Member) -> Health:
         """Let a member that answers without a quorum report the revision of its own data."""
@@ -80,7 +85,9 @@ class SweptStack(SimulatedStack, NamedStack):
         """Return the writes that are on a disk, or in a snapshot that never expires."""
         databases = [host.database for host in self.hosts.values()]
         databases += [self.files[get_file_name(uri)] for uri in self.bucket.snapshots if is_permanent(uri)]
-        return frozenset(write for database in databases if not database.is_damaged for write in database.writes)
+        return frozenset(
+            write for database in databases if not database.is_damaged for write in database.writes
+        )
 
     def begin_recording(self) -> None:
         """Record the disruptions of the present members from now on. A rollback may remove later ones."""
@@ -90,6 +97,11 @@ class SweptStack(SimulatedStack, NamedStack):
 
     def synchronize(self) -> None:
         super().synchronize()
+        self.etcd.split = {
+            host.machine.identity.address: (SPLIT_CLUSTER_ID, host.database.revision)
+            for host in self.hosts.values()
+            if host.database.cluster_id == SPLIT_CLUSTER_ID and host.runs_etcd
+        }
         had_quorum, self._had_quorum = self._had_quorum, self.etcd.has_quorum
         if had_quorum and not self._had_quorum:
             self.disruptions.add("interrupt the quorum")
@@ -136,6 +148,12 @@ class SweptCluster(DamagedCluster):
             self.stack.set_status("UPDATE_ROLLBACK_IN_PROGRESS")
             self.stack.set_resource_status("Cluster", "UPDATE_FAILED", str(error))
             self.stack.set_status("UPDATE_ROLLBACK_FAILED")
+
+    def _copy_snapshot(self, source_key: str, target_key: str) -> None:
+        super()._copy_snapshot(source_key, target_key)
+        self.world.files[get_file_name(target_key)] = self.world.files[get_file_name(source_key)]
+        if "/snapshots/" in target_key:
+            self.world.bucket.snapshots.append(f"s3://bucket/{target_key}")
 
     def _revert_resources(self, skipped: Collection[str]) -> str:
         if not (reason := super()._revert_resources(skipped)):

@@ -1,5 +1,5 @@
 """Collect the worlds of the sweep, with one module for each kind of operation."""
 
-from tests.support.sweep.worlds import recovery
+from tests.support.sweep.worlds import deletion, healing, prefix_restore, recovery, shrink
 
-WORLDS = (*recovery.WORLDS,)
+WORLDS = (*recovery.WORLDS, *prefix_restore.WORLDS, *healing.WORLDS, *shrink.WORLDS, *deletion.WORLDS)

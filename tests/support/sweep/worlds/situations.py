@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.model.records import JOINING
 from etcd_resize.model.recovery_preview import LeaseSummary
-from tests.support.fakes.recovery_steps import get_host, get_instance
-from tests.support.sweep.stack import SweptStack
+from tests.support.fakes.recovery_steps import get_host, get_instance, interrupt_restore
+from tests.support.fakes.simulated_recovery import Database
+from tests.support.sweep.stack import SPLIT_CLUSTER_ID, SweptStack
 
 
 def create_healthy_stack(size: int = 3, **settings: str) -> SweptStack:
@@ -96,7 +99,9 @@ def partition_members() -> SweptStack:
 
 def lose_zone_of_majority() -> SweptStack:
     """Put two of three members into a zone in which EC2 cannot stop them."""
-    return break_hosts(create_healthy_stack(), 2, 3, is_in_failed_zone=True, is_firewalled=True, has_crashed=True)
+    return break_hosts(
+        create_healthy_stack(), 2, 3, is_in_failed_zone=True, is_firewalled=True, has_crashed=True
+    )
 
 
 def disable_key_of_newest_snapshot() -> SweptStack:
@@ -110,3 +115,32 @@ def disable_key_of_newest_snapshot() -> SweptStack:
 def lose_one_member() -> SweptStack:
     """Terminate etcd-2, so that the quorum needs both other members."""
     return terminate_members(create_healthy_stack(), 2)
+
+
+def split_member_off(*, is_stopped: bool = False) -> SweptStack:
+    """Give etcd-3 a cluster of its own with a write that the others lack, and let the health check record that."""
+    world = create_healthy_stack()
+    host = get_host(world, 3)
+    host.machine.revision += 5
+    host.database = Database(SPLIT_CLUSTER_ID, host.machine.revision, host.database.writes | {-1.0})
+    for _ in range(2):
+        world.clock.sleep(60)
+        check_cluster_health(world.stack())
+    world.set_power(get_instance(world, 3), is_powered=not is_stopped)
+    return world
+
+
+def disable_snapshot_key() -> SweptStack:
+    """Keep a healthy cluster from storing snapshots."""
+    key = "arn:aws:kms:us-east-1:000000000000:key/disabled"
+    world = create_healthy_stack(SnapshotKeyArn=key)
+    world.bucket.s3.unusable_keys.add(key)
+    return world
+
+
+def interrupt_recovery() -> SweptStack:
+    """Leave a restore whose function was killed after the first member had started."""
+    world = create_healthy_stack()
+    interrupt_restore(world, JOINING)
+    world.write()
+    return world
