@@ -55,8 +55,8 @@ def _run_automatic_action_if_safe(
     """Run an automatic repair or replacement of members if that is safe now, and return its status.
 
     The action ``act`` is skipped if a recovery is unfinished, if no member responds, or if it is unknown whether
-    there is a recent snapshot. If AWS refuses a call, the error is returned in the status and is not raised.
-    ``alarm`` says whether such an error fires an alarm.
+    there is a recent snapshot, or whether a silent member has diverged. If AWS refuses a call, the error is returned in
+    the status and is not raised. ``alarm`` says whether such an error fires an alarm.
     """
     if report.observed.state.recovery.unfinished:
         return AutomationStatus(
@@ -64,9 +64,10 @@ def _run_automatic_action_if_safe(
         )
     if report.view is None:
         return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))
-    if Topic.SNAPSHOT in report.observed.unknown:
-        reason = f"{Topic.SNAPSHOT} is unknown, so nothing is done automatically"
-        return AutomationStatus(Wait("snapshot", reason), alarm=alarm)
+    for topic, cause in ((Topic.SNAPSHOT, "snapshot"), (Topic.HISTORY, "history")):
+        if topic in report.observed.unknown:
+            reason = f"{topic} is unknown, so nothing is done automatically"
+            return AutomationStatus(Wait(cause, reason), alarm=alarm)
     try:
         return act(report.view)
     except Refused as error:

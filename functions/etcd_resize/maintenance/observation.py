@@ -15,6 +15,7 @@ from etcd_resize.errors import (
     EtcdResizeError,
     Forbidden,
     LockedOut,
+    MalformedRecord,
     Problem,
     Refused,
     Retryable,
@@ -190,7 +191,9 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
     try:
         previous = state_store.read_health_history(stack.prefix)
     except Refused as error:
-        logger.warning("the history of the health checks starts again: %s", error)
+        logger.warning("the history of the health checks is unknown: %s", error)
+        # Only the stored history remembers that a stopped member has diverged, so an intact one must not be replaced.
+        store = store and isinstance(error, MalformedRecord)
         previous, observed = HealthHistory(), observed.with_unknown(Topic.HISTORY, error.problem.text)
     links = observed.links if observed.view else None
     build_history = partial(
